@@ -1,5 +1,5 @@
 """
-The client library, over plain sockets: it needs no Twisted.
+The Python client library. It uses plain sockets and does not need Twisted.
 
 >>> with connect("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003") as value:
 ...     value.set("hello")
@@ -8,22 +8,22 @@ True
 'hello'
 
 The servers share a log, the *chain*, whose numbered entries are called *links*. Every request has
-one of three outcomes: :class:`Chosen` (it is in a link, and has a result), :class:`Refused` (it is
-in no link and never will be) or :class:`Unknown` (it may be in the chain, now or later). A network
-allows no stronger promise: a missing answer does not mean that nothing happened.
+one of three outcomes: :class:`Chosen` (it is in the log, and has a result), :class:`Refused` (it is
+not in the log and never will be) or :class:`Unknown` (it may be in the log, now or later). The
+third outcome cannot be avoided on a network: a missing answer does not mean that nothing happened.
 
 Reading order:
 
 1. The API: ``value`` and ``async_value``. Their methods are in ``methods`` and
    ``base_value``, and ``calls`` converts their arguments.
-2. The core, which decides but never waits: ``session``, ``request_state``, ``servers``,
-   ``watching`` and ``reconfiguration``.
-3. The ``shell``, which does the waiting, over sockets: ``blocking`` and ``asynchronous``.
-4. Many callers at once: ``pool``, ``coalescing`` and ``streams``.
+2. The core, which makes the decisions but does no I/O: ``session``, ``request_state``,
+   ``servers``, ``watching`` and ``reconfiguration``.
+3. The I/O layer, ``shell``, and its two implementations: ``blocking`` and ``asynchronous``.
+4. Support for many concurrent callers: ``pool``, ``coalescing`` and ``streams``.
 
 The module ``client`` has a simpler client without retries, which the command line uses.
 
-The asyncio part is loaded on first use, so that other programs start quickly.
+The asyncio client is imported on first use, so that programs that do not need it start quickly.
 """
 
 from typing import TYPE_CHECKING, Any

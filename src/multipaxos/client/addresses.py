@@ -30,9 +30,10 @@ _LOCATION = re.compile(
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Addresses:
     """
-    A parsed list of addresses. One URL's scheme, login and database apply to all servers.
+    A parsed list of addresses.
 
-    Each field but *servers* is None if no URL gives it.
+    A scheme, login or database that is given in any one URL applies to all the servers. If no URL
+    gives one of these settings, its field is None.
     """
 
     servers: tuple[str, ...]
@@ -43,7 +44,12 @@ class Addresses:
     password: str | None = field(default=None, repr=False)
 
     def endpoints(self, what: str = "each of the addresses") -> tuple[Endpoint, ...]:
-        """Return each server's host and port, or raise a BadArgumentError about *what*."""
+        """
+        Return each server's host and port.
+
+        Raises BadArgumentError for an invalid address. The argument *what* is the phrase by which
+        the error message refers to the address.
+        """
         try:
             return tuple(parse_address(server, what).endpoint for server in self.servers)
         except ConfigError as error:
@@ -107,8 +113,8 @@ def _split(addresses: object) -> list[str]:
 
 def _read_entry(text: str) -> Addresses:
     if not re.search("://|[@?]", text):
-        # An entry that is no URL may still end with a database: "b:7001/2" in the list
-        # redis://a:7001,b:7001/2.
+        # A plain host:port may also end with a database number. For example, splitting
+        # "redis://a:7001,b:7001/2" at the comma leaves the entry "b:7001/2".
         ending = re.fullmatch(r"(.+)/([0-9]{,9})", text)
         server, number = ending.groups() if ending else (text, "")
         return Addresses(servers=(server,), database=int(number) if number else None)
@@ -118,8 +124,8 @@ def _read_entry(text: str) -> Addresses:
     # Unlike urlsplit, this accepts a password whose "/", "#" or "@" was not escaped.
     login, _, location = rest.rpartition("@")
     user, colon, password = login.partition(":")
-    # Without a colon, what looks like a user name may be a password. It is refused, so that it is
-    # never sent to a server as a name.
+    # In "redis://word@host", the word may be a password rather than a user name. Refuse this form,
+    # so that a password is never sent to a server as a user name. The word "default" is allowed.
     if user not in {"", DEFAULT_USER} and not (colon and is_user_name(unquote(user))):
         raise BadArgumentError(
             "addresses with a login must look like redis://USER:PASSWORD@HOST:PORT, where USER may "

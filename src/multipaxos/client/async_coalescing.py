@@ -27,7 +27,7 @@ class AsyncCaller(Caller):
 
 
 class AsyncCoalescer(Coalescer[AsyncCaller]):
-    """A coalescer that starts a separate asyncio task to send each batch of calls."""
+    """Combines concurrent calls into batches, and starts an asyncio task to send each batch."""
 
     _caller_type = AsyncCaller
 
@@ -35,7 +35,10 @@ class AsyncCoalescer(Coalescer[AsyncCaller]):
     def after_fork(self) -> None:
         super().after_fork()
         self._sending_tasks: set[asyncio.Task[None]] = set()
-        """The tasks that are sending requests. The event loop itself holds tasks only weakly."""
+        """
+        The tasks that are sending requests. This set keeps them from being garbage collected,
+        because the event loop holds only weak references to tasks.
+        """
 
     @override
     async def _wait(self, group: Group[AsyncCaller], caller: AsyncCaller) -> Answer:

@@ -35,7 +35,9 @@ def connect_async(  # noqa: PLR0913 - the same arguments as connect
     open_streams: ConnectStreams = connect_streams,
 ) -> "Connecting":
     """
-    Return an object that connects when awaited or entered; see :func:`multipaxos.connect`.
+    Create an asyncio client, which connects when you use ``await`` or ``async with`` on it.
+
+    For the arguments, see :func:`multipaxos.connect`.
 
     >>> async def main():
     ...     async with connect_async("127.0.0.1:7001,127.0.0.1:7002") as value:
@@ -78,9 +80,9 @@ class Connecting:
 
 class AsyncValue(BaseValue, AsyncMethods):
     """
-    A replicated value for the tasks of one event loop; see :class:`multipaxos.Value`.
+    The asyncio version of the client :class:`multipaxos.Value`. Use it from one event loop only.
 
-    If a task is cancelled during a call, the outcome is unknown.
+    If a task is cancelled during a call, that call may or may not take effect.
     """
 
     _coalescer_type = AsyncCoalescer
@@ -126,9 +128,9 @@ class AsyncValue(BaseValue, AsyncMethods):
 
 class AsyncWatch(AsyncIterator[Change]):
     """
-    The changes of a watch, each once and in order.
+    An async iterator over changes to the watched data. It yields each change once, in order.
 
-    One task iterates; any task may close it.
+    Only one task may iterate over it, but any task may close it.
     """
 
     def __init__(
@@ -141,7 +143,7 @@ class AsyncWatch(AsyncIterator[Change]):
         timeout_seconds: float,
         coalescer: Coalescer[Any] | None = None,
     ) -> None:
-        """Start without a connection. Use :meth:`AsyncValue.watch`."""
+        """Set up the watch without connecting. Applications call :meth:`AsyncValue.watch`."""
         self._pool = lanes
         self._key = key
         self._prefix = prefix

@@ -37,7 +37,7 @@ async def at_most(seconds: float, work: Awaitable[A]) -> A | None:
 
 
 class AsyncShell(Shell):
-    """A shell for the tasks of one event loop."""
+    """A client's network I/O layer for asyncio. Use it from one event loop only."""
 
     def __init__(self, connect: ConnectStreams) -> None:
         """Start without a connection."""
@@ -103,5 +103,6 @@ class AsyncShell(Shell):
         if writer.get_extra_info("ssl_object") is None:
             writer.close()
         else:
-            # A TLS shutdown waits for a reply, and the loop may end before that arrives.
+            # Abort instead of closing. A clean TLS shutdown waits for the server's reply, and the
+            # event loop may end before that reply arrives.
             writer.transport.abort()

@@ -41,7 +41,11 @@ class BaseValue:
     _coalescer_type: ClassVar[type[Coalescer[Any]]]
 
     def __init__(self, lanes: Pool, *, timeout_seconds: float) -> None:
-        """Start without a connection. Use :func:`connect` or :func:`connect_async`."""
+        """
+        Set up the client without connecting.
+
+        Applications do not call this directly: they use :func:`connect` or :func:`connect_async`.
+        """
         self.timeout_seconds = timeout_seconds
         self._pool = lanes
         """The sessions, each with its own connection, through which requests are sent."""
@@ -50,11 +54,13 @@ class BaseValue:
 
     async def _outcome_of(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         """
-        Return the outcome of any *command* as a value, even if it failed.
+        Run any *command*, and return an object that describes its outcome, even if it failed.
 
-        :meth:`call` returns only the result instead, and raises an error if the command did not
-        succeed. *timeout_seconds* replaces the client's timeout for this call, which is then sent
-        alone, not batched with other calls.
+        By contrast, :meth:`call` returns only the result, and raises an error if the command did
+        not succeed.
+
+        If *timeout_seconds* is given, it replaces the client's timeout for this call. Such a call
+        is sent alone, not batched with other calls.
 
         >>> value.execute("SET", "hello")
         Chosen(link=1, result=True)
@@ -75,9 +81,9 @@ class BaseValue:
 
     async def _stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:
         """
-        Return the value that one server has, without asking the others: it may be out of date.
+        Read a value from one server's local copy of the data, which may be out of date.
 
-        This also works without a majority.
+        That server does not consult the other servers, so this works even if most of them are down.
 
         >>> value.set("hello")
         True

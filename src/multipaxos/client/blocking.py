@@ -22,7 +22,7 @@ Connect: TypeAlias = Callable[[Endpoint, float], socket.socket]
 
 
 class BlockingShell(Shell):
-    """A shell whose coroutines block the calling thread, and so never suspend."""
+    """A client's blocking I/O layer. Its coroutines block the calling thread and never suspend."""
 
     def __init__(
         self,
@@ -44,9 +44,9 @@ class BlockingShell(Shell):
     def close(self) -> None:
         self._closed.set()
         if (connection := self._connection) is not None:
-            # This wakes a thread that waits for a reply. That thread then closes the socket. If it
-            # were closed here, the thread might go on using a descriptor that already belongs to
-            # another file.
+            # Shut the socket down, to wake any thread that is waiting for a reply. That thread then
+            # closes the socket. If we closed the socket under that thread, the thread might go on
+            # using a descriptor that had been reassigned to another file.
             with suppress(OSError):
                 # Call the plain socket's shutdown. A TLS socket's own method would drop its TLS
                 # state first, and a thread that writes meanwhile would send plain text.
@@ -153,7 +153,8 @@ def _look_up(server: Endpoint, seconds: float) -> list[str]:
 
 
 def _is_readable(connected: socket.socket) -> bool:
-    # Windows has no poll. Elsewhere, select fails for descriptors above 1,023.
+    # Prefer poll, because select fails for descriptors above 1,023. Windows has no poll, so use
+    # select there.
     if not hasattr(select, "poll"):
         return bool(select.select([connected], [], [], 0)[0])
     waiting = select.poll()

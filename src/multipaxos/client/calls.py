@@ -28,21 +28,29 @@ from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.system.clock import boot_seconds
 
 Text: TypeAlias = str | bytes
-"""An argument or result. A call with any bytes argument returns bytes."""
+"""
+A string in a command's arguments or result. If any argument of a call is bytes, the strings in its
+result are bytes too.
+"""
 
 Argument: TypeAlias = Text | int | float
-"""An argument. A number is sent as its digits, so it is read back as a string."""
+"""A command's argument. A number is sent as decimal text, so reading it back gives a string."""
 
 Timeout: TypeAlias = float | None
 """The seconds that one call may take; None for the client's default timeout."""
 
 SECONDS_MIN = 0.001
-"""The timeout given to a request if the call that makes it has already run out of time."""
+"""The shortest timeout for a request, in seconds. It is used when a call has no time left."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StaleValue:
-    """The value that *server* had after applying *link*. Other servers may have had a newer one."""
+    """
+    A value read from a single server. Other servers may have had a newer value.
+
+    *server* is that server's address, and *link* is the number of the last log entry that it had
+    applied.
+    """
 
     value: Any
     link: int
@@ -63,18 +71,26 @@ class Version:
 
 
 class Snapshot(dict[AnyStr, AnyStr]):
-    """Keys with their values at one moment. *link* is the link in which they were read."""
+    """
+    Keys and their values, all read at the same moment.
+
+    The attribute *link* is the number of the log entry at which they were read.
+    """
 
     link: int
 
 
 def as_texts(command: Sequence[Argument]) -> Command:
-    """Return *command* as strings; an undecodable byte is a lone surrogate (PEP 383)."""
+    """
+    Return *command* with its bytes and numbers converted to strings.
+
+    Bytes that are not valid UTF-8 are decoded with ``surrogateescape`` (PEP 383).
+    """
     return tuple([one if isinstance(one, str) else _as_text(one) for one in command])
 
 
 def as_words(command: Sequence[Argument]) -> Words:
-    """Return *command* as it is sent: its numbers as digits, and its name as a string."""
+    """Prepare *command* for sending: convert its name and any numeric arguments to strings."""
     words = tuple([one if isinstance(one, (str, bytes)) else _as_text(one) for one in command])
     return (_as_text(words[0]), *words[1:]) if words and type(words[0]) is not str else words
 
@@ -88,13 +104,13 @@ def _as_text(argument: object) -> Any:
         case int() if not isinstance(argument, bool):
             return int.__repr__(argument)
         case _:
-            # Return it unchanged, so that ``wire.refusal_of`` rejects it. There is no obvious way
-            # to store True or None.
+            # There is no obvious way to store a value such as True or None. Return the argument
+            # unchanged, so that the check in ``wire.refusal_of`` rejects it later.
             return argument
 
 
 def told(outcome: Outcome, command: Sequence[Argument]) -> Outcome:
-    """Return *outcome* with bytes instead of strings if *command* has any bytes."""
+    """Return *outcome*. If *command* has a bytes argument, first convert the result to bytes."""
     if isinstance(outcome, Chosen) and has_bytes(command):
         return Chosen(link=outcome.link, result=in_bytes(outcome.result))
     return outcome
@@ -122,9 +138,10 @@ def result_of(outcome: Outcome) -> Result:
 
 def get_command(method: str, key: Sequence[Text]) -> tuple[Text, ...]:
     """
-    Return a GET command. *key* holds one key, or is empty to read the value that has no key.
+    Return a GET command for *key*, a sequence that holds one key or none.
 
-    *method* is the caller's name, for the error message.
+    With no key, GET reads the one unnamed value that the cluster stores. *method* is the name of
+    the calling method, for the error message.
     """
     if len(key) > 1:
         raise TypeError(f"{method} takes a key, or nothing, not {len(key)} arguments")
@@ -133,7 +150,8 @@ def get_command(method: str, key: Sequence[Text]) -> tuple[Text, ...]:
 
 def compare_and_set_command(*arguments: Argument | None) -> tuple[Any, ...]:
     """Return the command for the *arguments* ``(expected, new)`` or ``(key, expected, new)``."""
-    # Only the expected value may be None. Any other None is rejected before it is sent.
+    # Only the expected value may be None. A None in any other position is passed through here, and
+    # is rejected later, before the command is sent.
     match arguments:
         case (None, new):
             return ("CAS", new)
@@ -147,12 +165,16 @@ def compare_and_set_command(*arguments: Argument | None) -> tuple[Any, ...]:
 
 
 def stamping(key: Any) -> Command:
-    """Return the command that reads the version stamp of *key*, and assigns one if it has none."""
+    """
+    Return the command that reads the *stamp* of *key*: a random id for the key's current version.
+
+    The command also carries a new stamp, which is assigned to the key if it has none.
+    """
     return ("STAMP", key, secrets.token_hex(12))
 
 
 def condition(key: Any, expected: Any) -> Command:
-    """Return a transaction's condition that *key* has the *expected* value or version."""
+    """Return a condition for a transaction: *key* must have the *expected* value or version."""
     if not isinstance(expected, Version):
         return expect_value(key, expected)
     if expected.stamp is None:
@@ -161,7 +183,11 @@ def condition(key: Any, expected: Any) -> Command:
 
 
 def countdown(timeout: Timeout) -> Callable[[], Timeout]:
-    """Return a function that gives what is left of *timeout*, which several requests must share."""
+    """
+    Start a countdown of *timeout* seconds, and return a function that gives the time left.
+
+    This lets several requests share one timeout.
+    """
     if timeout is None:
         return lambda: None
     deadline = boot_seconds() + check_timeout(timeout)

@@ -1,11 +1,14 @@
 """
-Remembers in a file that a cluster was recovered or restored, so that a new client knows it too.
+Records in a file that a cluster's log was replaced, so that clients started later know about it.
 
-A recovery or a restore gives up the cluster's chain (its log) and starts a new one, the
-*successor*. A client that has used the successor must not go back to servers that still have the
-old chain, even if it can reach only those. So it writes the successor's name into a file in its
-user's state directory. An operator can also put such a file beside the configuration. Nothing is
-written until the first recovery or restore.
+The cluster's replicated log is called its *chain*. When the cluster is restored from a backup, or
+recovered after losing most of its servers, it abandons its chain and starts a new one, the
+*successor*.
+
+A client that has used the successor must not go back to servers that still have the old chain, even
+if it can reach only those. So it writes the successor's name into a file in its user's state
+directory. An operator can also put such a file beside the configuration file. Nothing is written
+until the first recovery or restore.
 """
 
 import json
@@ -22,10 +25,10 @@ NAME_DIGITS = 16
 
 class ChainRecord:
     """
-    The successors that are known to the clients of one configuration, or of one list of addresses.
+    A record, kept in files, of the new logs (*successors*) that have replaced a cluster's old log.
 
-    Clients with another configuration or other addresses have a separate record, because they may
-    use a restored copy of the same cluster.
+    All clients with the same configuration file, or the same list of addresses, share one record.
+    Other clients have a separate record, because they may be using a restored copy of the cluster.
     """
 
     def __init__(
@@ -36,37 +39,42 @@ class ChainRecord:
         is_listed: bool = True,
     ) -> None:
         """
-        Read the record of the configuration *config_path*, or of *endpoints* if that is None.
+        Read the record for the configuration file *config_path*.
 
-        *is_listed* tells whether the configuration lists one of the endpoints. If it does not, the
-        endpoints may belong to a copy of the cluster that was restored as a test. The
-        configuration's files are then still read, but a new successor is written only to the file
-        for the endpoints.
+        If *config_path* is None, read the record for the server addresses *endpoints*.
+
+        *is_listed* is false if none of the endpoints appears in the configuration. They may then
+        belong to a copy of the cluster that was restored as a test. In that case the
+        configuration's record is still read, but updates go to a separate file for these endpoints.
         """
         self._given = config_path and beside(config_path.absolute())
-        # The path is not resolved, because a symbolic link's target may change with each
-        # deployment.
+        # Use abspath rather than resolve(): the configuration's path may contain a symbolic link
+        # whose target changes with each deployment.
         self._configured = config_path and _own_path(os.path.abspath(config_path))  # noqa: PTH100
         self._own = (is_listed and self._configured) or _own_path(repr(sorted(endpoints)))
         self._known: dict[Path | None, Successor] = {}
-        """The successor that each file names."""
+        """For each of the record's files, the new log (the successor) that it names."""
         self.trouble = ""
-        """Why the newest successor could not be written down; empty if it was."""
+        """An error message if the record's file could not be written; otherwise empty."""
         self.reload()
 
     def reload(self) -> None:
-        """Read the files again."""
+        """Reread the files that name the cluster's new log."""
         for path in filter(None, (self._given, self._configured, self._own)):
             if (successor := read_successor(path)) is not None:
                 self._known[path] = successor
 
     @property
     def successors(self) -> tuple[Successor, ...]:
-        """The successors that the files name."""
+        """The new logs that have replaced the cluster's old log, according to the files."""
         return tuple(self._known.values())
 
     def note(self, successor: Successor) -> None:
-        """Write down that the client uses *successor*. A failure only sets *trouble*."""
+        """
+        Record in a file that the client now uses *successor*, the cluster's new log.
+
+        If the file cannot be written, no error is raised: the reason is stored in ``self.trouble``.
+        """
         known = self._known.get(self._own)
         if known is not None and known.chain_id == successor.chain_id:
             return
@@ -86,12 +94,12 @@ def beside(config_path: Path) -> Path:
 
 
 def text_of(successor: Successor) -> str:
-    """Return the contents of a file that names *successor*."""
+    """Return the text of a file that records *successor*, the cluster's new log."""
     return json.dumps(successor._asdict()) + "\n"
 
 
 def read_successor(path: Path) -> Successor | None:
-    """Return the chain that the file *path* names; None if it is missing or unusable."""
+    """Return the new log recorded in the file *path*, or None if the file is missing or invalid."""
     with suppress(OSError, ValueError, TypeError):
         found = Successor(**json.loads(path.read_bytes()))
         if tuple(map(type, found)) == (str, str, int):

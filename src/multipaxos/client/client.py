@@ -35,7 +35,12 @@ NOT_YET_SECONDS = 0.01
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryLink:
-    """A decided link: its *number*, and its content (*holds*) in the format of the trace files."""
+    """
+    An entry of the replicated log that the servers have agreed on.
+
+    *number* is its position in the log. The field *holds* is its content, in the JSON format that
+    servers also use in their trace files.
+    """
 
     number: int
     holds: Mapping[str, Any]
@@ -43,10 +48,10 @@ class HistoryLink:
 
 class Client:
     """
-    Talks to the first of *servers* that can be reached, and stays with it while it answers.
+    A client that connects to the first reachable server, and uses it for as long as it answers.
 
-    It makes a single attempt and returns the outcome; :func:`multipaxos.connect` returns a client
-    that retries. Only one thread at a time may use a client.
+    The client makes a single attempt at each request and returns the outcome. For a client that
+    retries, use :func:`multipaxos.connect`. Only one thread at a time may use a client.
 
     Each request is identified by *client_id* and its *sequence* number.
     """
@@ -64,11 +69,13 @@ class Client:
         connect: Connect = socket.create_connection,
     ) -> None:
         """
-        Start without a connection.
+        Set up the client without connecting.
 
-        To continue as the same client after a restart, pass the old *client_id* and the last
-        *sequence*. *identities* says which server is expected at each endpoint. If another server
-        answers there, it gets no request, and OtherServerError is raised.
+        To continue as the same client after a restart, pass the old *client_id*, and set *sequence*
+        to the number of that client's last request.
+
+        *identities* says which server is expected at each endpoint. If a different server answers
+        there, the client raises OtherServerError instead of sending its request.
         """
         client_id = new_name("client") if client_id is None else client_id
         self._connect = connect
@@ -94,11 +101,20 @@ class Client:
         return self._session.sequence
 
     def propose(self, value: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
-        """Write *value* and wait for the outcome. Raises NotReachableError if nothing was sent."""
+        """
+        Set the cluster's one unnamed value (SET without a key), and wait for the outcome.
+
+        Raises NotReachableError if nothing was sent.
+        """
         return self.execute("SET", value, timeout_seconds=timeout_seconds)
 
     def get(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
-        """Read the value. A Chosen outcome holds the value and the link at which it was read."""
+        """
+        Read the cluster's one unnamed value (GET without a key).
+
+        On success the outcome is a :class:`Chosen`, which holds the value and the number of the log
+        entry at which it was read.
+        """
         return self.execute("GET", timeout_seconds=timeout_seconds)
 
     def execute(self, *command: str, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
@@ -112,7 +128,11 @@ class Client:
     def propose_without_waiting(
         self, value: str, *, timeout_seconds: float = TIMEOUT_SECONDS
     ) -> Request | Refused:
-        """Send *value* without waiting. For its outcome, :meth:`repeat` the returned request."""
+        """
+        Send the command ``SET value``, and return the request without waiting for a reply.
+
+        To learn the outcome, pass the returned request to :meth:`repeat`.
+        """
         command = ("SET", value)
         return refusal_of(command) or finish(self._send(command, timeout_seconds))
 
@@ -147,12 +167,14 @@ class Client:
         self, *, stale: bool = False, timeout_seconds: float = TIMEOUT_SECONDS
     ) -> Iterator[bytes]:
         """
-        Yield the lines of a backup, part by part, without the checksum line.
+        Yield the text of a backup in parts. The backup's checksum line is not included.
 
-        The backup is one server's state after one link, and includes every write acknowledged
-        before the call. *timeout_seconds* applies to each part. Raises RefusedError if the server
-        cannot make a backup now. A *stale* backup needs no majority, and is marked as possibly
-        behind.
+        The backup is a snapshot of one server's state at one position in the log. Normally it
+        includes every write that was acknowledged before this call. If *stale* is true, the backup
+        works even without a majority of the servers, but it is marked as possibly out of date.
+
+        *timeout_seconds* applies to each part. Raises RefusedError if the server cannot make a
+        backup now.
         """
         self._answer_to(pack("MULTIPAXOS", "BACKUP", *["STALE"] * stale), timeout_seconds)
         next_part = pack("MULTIPAXOS", "BACKUP", "NEXT")
@@ -161,11 +183,13 @@ class Client:
 
     def go_on_alone(self, chain: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> str:
         """
-        Let the server continue as the only member of *chain*; return the chain's new name.
+        Make the server the cluster's only member, with a new log, and return the new log's name.
 
-        Use this only if a majority of the servers is gone for good. Writes that only they had are
-        lost. Raises RefusedError if enough members still answer. It is also raised while the server
-        is still probing the members; in that case, call this again.
+        *chain* is the name of the server's current log. Use this only if a majority of the servers
+        is gone for good. Writes that only the lost servers had are lost too.
+
+        Raises RefusedError if a majority of the members still answers. RefusedError is also raised
+        while the server is still probing the members; in that case, call this method again.
         """
         return self._ask("RECOVER", chain, timeout_seconds=timeout_seconds).decode()
 
@@ -183,7 +207,7 @@ class Client:
             raise ProtocolError(f"the server answered: {reply}")
 
     def usages(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, str]:
-        """Return the syntax of each command of the state machine, by its name in capitals."""
+        """Return a dict that maps each data command's upper-case name to that command's syntax."""
         reply = self._reply_to(pack("COMMAND", "DOCS"), timeout_seconds)
         try:
             return dict(_usages(reply))
@@ -259,7 +283,7 @@ class Client:
 def _usages(reply: Any) -> Iterator[tuple[str, str]]:
     for name, described in zip(reply[::2], reply[1::2], strict=True):
         told = dict(zip(described[::2], described[1::2], strict=True))
-        # The state machine's commands are in the group "generic". Commands about the connection or
-        # the server are in other groups.
+        # Keep only the commands that work on the stored data, which are all in the group "generic".
+        # Commands about the connection or the server are in other groups.
         if told.get(b"group") == b"generic":
             yield name.decode().upper(), told.get(b"summary", name).decode()

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 File: TypeAlias = Path | str | None
 Where: TypeAlias = str | Sequence[str] | Path | Config
-"""The servers' addresses, their configuration, or the path of its file."""
+"""Where to connect: the servers' addresses, a Config, or the path of a configuration file."""
 
 
 def pool_for(  # noqa: PLR0913 - it takes the arguments of connect
@@ -40,10 +40,15 @@ def pool_for(  # noqa: PLR0913 - it takes the arguments of connect
     """
     Return a pool that is not connected yet, or raise BadArgumentError.
 
-    The other arguments override what *where* says. *make_shell* creates the object that does the
-    I/O of one session. *record* is the file that remembers whether the cluster was recovered or
-    restored; by default, the file that belongs to *where* is used. *opens_itself* is true if the
-    caller has supplied its own function to open connections.
+    *where* gives the servers, as addresses or as a configuration. It may also give a login, a
+    database or TLS settings, but explicit arguments take precedence over those.
+
+    *make_shell* creates the object that does the I/O of one session.
+
+    *record* remembers in a file whether the cluster was recovered or restored. By default, the file
+    is chosen by the configuration's path or by the addresses.
+
+    *opens_itself* is true if the caller has supplied its own function to open connections.
     """
     if user is not None and not (type(user) is str and is_user_name(user)):
         raise BadArgumentError(f"user must be the name of a user, not {user!r}")
@@ -80,9 +85,13 @@ def pool_for(  # noqa: PLR0913 - it takes the arguments of connect
 
 
 def _config_at(where: Where, *, reads_password: bool) -> Config | None:
-    """Return *where* if it is a Config, or load the file that it names; None for addresses."""
-    # A URL is never taken for a file name: its password may end in .toml, and the error about the
-    # missing file would show it.
+    """
+    Return the configuration given by *where*, loading it from a file if necessary.
+
+    Return None if *where* holds server addresses rather than a configuration.
+    """
+    # Never treat a URL as a file name, even if it ends in .toml (as a password might). The error
+    # about the missing file would reveal the password.
     is_name = isinstance(where, str) and where.lower().endswith(".toml") and "://" not in where
     if not (is_name or isinstance(where, Path)):
         return where if isinstance(where, Config) else None

@@ -38,13 +38,13 @@ from multipaxos.system.forking import tell_after_fork
 
 UNDER_WAY_MAX = 2
 """
-The most requests in flight for one :class:`Group`. With two, the next request can travel while the
-servers decide the first.
+The most requests in flight for one :class:`Group` (the calls that may be batched together). A limit
+of two lets the next request travel while the servers are still agreeing on the first.
 """
 PATIENCE_SECONDS = 0.05
 """
-The longest that a call waits in the queue for a request in flight to end. After that, the call is
-sent even if that exceeds UNDER_WAY_MAX.
+The longest time, in seconds, that a call waits in the queue. After that, the call is sent even if
+the maximum number of requests (UNDER_WAY_MAX) is already in flight.
 """
 PATIENCE_SHARE = 0.05
 """The largest fraction of its timeout that a call may spend waiting in the queue."""
@@ -56,8 +56,11 @@ SOLITARY = (
 The commands that are never batched.
 
 There are three kinds: those that servers refuse in a batch, those that may be slow, and writes that
-return the old value, such as GETSET. An old value could make the batch's result too long for the
-servers to remember, and a retry would then lose the results of all calls in the batch.
+return the old value, such as GETSET.
+
+The last kind is excluded because of retries. Servers store a request's result in order to answer a
+retry, but only up to a size limit. An old value could push a batch's result over that limit, and a
+retry would then lose the results of all calls in the batch.
 """
 
 Answer: TypeAlias = Outcome | ClientError | None
@@ -96,7 +99,10 @@ class Group(Generic[C]):
     under_way: int = 0
     """The number of requests in flight."""
     is_gathering: bool = False
-    """True just after callers were answered. New calls then wait, to share the next request."""
+    """
+    True for a moment after a batch has been answered. New calls are queued during that moment, so
+    that they are sent together in the next request.
+    """
     waiting: deque[C] = field(default_factory=deque)
     """The callers whose commands have not been sent, oldest first."""
 
@@ -128,7 +134,7 @@ class Coalescer(ABC, Generic[C]):
     _caller_type: type[C]
 
     def __init__(self, pool: Pool) -> None:
-        """Begin without callers."""
+        """Start with no queued calls. Requests will be sent through *pool*."""
         self._pool = pool
         self.after_fork()
         tell_after_fork(self)
@@ -181,14 +187,20 @@ class Coalescer(ABC, Generic[C]):
     @abstractmethod
     def _end_request(self, group: Group[C], callers: Sequence[C] = ()) -> None:
         """
-        Note that a request of *group* is over, so that the next can be sent.
+        Record that a request of *group* has finished, so that the next request can be sent.
 
-        Those of its *callers* that have no answer yet get ENDED.
+        *callers* are the calls that the request carried. Any that are still unanswered are told
+        that their outcome is unknown (the answer ENDED).
         """
 
 
 def can_share(command: Command) -> bool:
-    """Tell whether *command* may be batched: it is valid, not too large, and not SOLITARY."""
+    """
+    Tell whether *command* may be batched with other commands.
+
+    It must be valid and not too large. The commands listed in SOLITARY are never batched, and
+    neither is SET with the GET option.
+    """
     try:
         if sum(map(len, command)) >= PIPELINE_CHARACTERS_MAX or refusal_of(command) is not None:
             return False
@@ -201,7 +213,8 @@ def can_share(command: Command) -> bool:
 
 async def send_batch(pool: Pool, callers: Sequence[Caller]) -> None:
     """Send the commands of all *callers* in one request, and give each its outcome."""
-    # The oldest caller has the earliest deadline, and the others are close to it.
+    # Use the deadline of the oldest caller for the whole batch. That deadline is the earliest, and
+    # the other callers' deadlines are only slightly later.
     deadline = callers[0].deadline
     answers: Sequence[Answer]
     try:

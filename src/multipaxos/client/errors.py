@@ -62,7 +62,7 @@ class RefusedError(OutcomeError):
     """The request is not in the cluster's replicated log, and never will be."""
 
     def __init__(self, *arguments: object, code: Code | None = None) -> None:
-        """Keep the *code* of the refusal, if it has one."""
+        """Create the error. *code*, if given, identifies the kind of refusal."""
         super().__init__(*arguments)
         self.code = code
 
@@ -75,5 +75,5 @@ class UnknownOutcomeError(OutcomeError):
     """
     The request may have been done, or may be done later: no server answered in time.
 
-    Read the value before you decide to repeat the request.
+    Before you repeat the request, read the data to see whether the request has taken effect.
     """

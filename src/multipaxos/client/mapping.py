@@ -1,4 +1,4 @@
-"""Keys of a store with the syntax of a dict, and JSON values."""
+"""A dict-like view of the keys in a replicated store. The values are stored as JSON."""
 
 import json
 import warnings
@@ -15,7 +15,10 @@ _MISSING: Any = object()
 
 class ReplicatedDict(MutableMapping[str, Any]):
     """
-    The keys of a blocking *store* that begin with *prefix*, as a dict from texts to JSON values.
+    A dict-like view of those keys in *store* that begin with *prefix*.
+
+    The keys are strings, and the values are stored as JSON. *store* must be a blocking store, not
+    an asyncio one.
 
     Nothing is cached: each operation is a request, and raises the store's errors. A value that is
     read is a copy, so assign it again after changing it. ``d[key] += 1`` is two requests.

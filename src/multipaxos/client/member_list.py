@@ -34,7 +34,7 @@ class Member:
     client: str | None
     """The address for clients, as ``host:port``."""
     link: int | None
-    """The link that this member is working on; None if the reporting server does not know."""
+    """The number of the log entry that this member is working on; None if that is not known."""
     silent_seconds: float | None
     """The time since this member last answered; None if the reporting server does not know."""
 
@@ -42,22 +42,22 @@ class Member:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemberList:
     """
-    What server *uid* of *cluster* knows about the members and rules.
+    One server's view of the cluster's members and rules.
 
-    *members* and *rules* are empty as long as a cluster that an older release created is not fully
-    upgraded.
+    *uid* identifies that server, and *cluster* is the name of its cluster. If an older release
+    created the cluster, *members* and *rules* are empty until all servers have been upgraded.
     """
 
     uid: str
     cluster: str
     chain: str
-    """The name of the server's chain; empty if the server has no state yet."""
+    """The name of the server's replicated log; empty if the server has no state yet."""
     succeeds: str
-    """The name of the chain that this chain replaced in a recovery or a restore; else empty."""
+    """If a recovery or a restore began the current log, the previous log's name; else empty."""
     link: int
-    """The newest link that the server knows."""
+    """The number of the newest log entry that the server knows of."""
     since: int
-    """The link that last changed the members or the rules."""
+    """The number of the log entry that last changed the members or the rules."""
     members: tuple[Member, ...]
     rules: Mapping[str, int]
 
@@ -71,7 +71,11 @@ class MemberList:
 
 
 def with_members(member_list: MemberList) -> MemberList:
-    """Return *member_list*. Raises CommandError if it is empty, as in an older cluster."""
+    """
+    Return *member_list*, or raise CommandError if it has no members.
+
+    It has no members if an older release created the cluster and the upgrade is not complete.
+    """
     if not member_list.members:
         raise CommandError(NO_MEMBERS)
     return member_list

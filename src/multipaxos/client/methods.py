@@ -1,9 +1,9 @@
 """
-The methods of a store, written once, as coroutines. All of them build on ``execute``.
+The methods of a *store*: the object through which a program uses the replicated data.
 
-A *store* is the object through which a program uses the replicated data, such as a ``Value``.
-:class:`BlockingMethods` derives the blocking methods, which the examples show. A *link* is one
-numbered entry of the cluster's replicated log.
+A ``Value`` is one kind of store. The methods are written as coroutines that build on ``execute``.
+:class:`BlockingMethods` generates blocking versions from the same code. The examples here use the
+blocking versions. A *link* is one numbered entry of the cluster's replicated log.
 """
 
 from abc import ABC, abstractmethod
@@ -44,7 +44,10 @@ from multipaxos.machines.pipelines import pack_conditional
 from multipaxos.machines.texts.patterns import literal
 
 KEYS_PER_DELETE = 1000
-"""The most keys in one DEL of delete_prefix. Even keys of the maximum length then fit a request."""
+"""
+The most keys that ``delete_prefix`` puts in one DEL command. This many keys fit in one request,
+even if they all have the maximum length.
+"""
 
 SCAN_COUNT = 100
 """The approximate number of keys to fetch at a time."""
@@ -52,7 +55,11 @@ SCAN_END = "0"
 
 
 class Store(ABC):
-    """The coroutines that the public methods use. In a blocking store, they never suspend."""
+    """
+    The base class of all stores, with the private coroutines that the public methods call.
+
+    In a blocking store, these coroutines never suspend, so they can run without an event loop.
+    """
 
     @abstractmethod
     async def _member_list(self) -> MemberList:
@@ -60,7 +67,7 @@ class Store(ABC):
 
     @abstractmethod
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
-        """Make a *change* to the members or settings; return the link that holds it."""
+        """Apply *change* to the members or settings; return the number of its log entry."""
 
     @abstractmethod
     async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
@@ -76,10 +83,11 @@ class Store(ABC):
 
 class AsyncMethods(Store):
     """
-    Methods that return the results of :meth:`execute`, and raise its failed outcomes as errors.
+    The methods of an asyncio store.
 
-    All may raise RefusedError, CommandError and UnknownOutcomeError, and whatever :meth:`execute`
-    raises. *timeout_seconds* replaces the store's timeout for one call.
+    They run commands through :meth:`execute` and return the result. If a command does not succeed,
+    they raise RefusedError, CommandError or UnknownOutcomeError. They may also raise whatever
+    :meth:`execute` raises. *timeout_seconds* replaces the store's timeout for one call.
 
     These methods must not call each other, because :class:`BlockingMethods` reuses their code, and
     in that class the public methods cannot be awaited.
@@ -87,7 +95,7 @@ class AsyncMethods(Store):
 
     @abstractmethod
     async def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
-        """Return the outcome of any *command* as a value, even if it failed."""
+        """Run any *command* and return its outcome. A failed outcome is returned, not raised."""
 
     @override
     async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
@@ -104,10 +112,13 @@ class AsyncMethods(Store):
         timeout_seconds: Timeout = None,
     ) -> bool:
         """
-        Set the value of a key, or the one value that has no key; return whether it was set.
+        Set a value; return whether it was set.
 
-        With *nx*, set it only if the key does not exist yet; with *xx*, only if it does. The key is
-        gone after *expires_seconds*, counted from the call, and never before.
+        ``set(key, value)`` sets a key. Besides its keys, a store holds one value that has no key;
+        ``set(value)`` sets that value.
+
+        With *nx*, the key is set only if it does not exist yet; with *xx*, only if it does exist.
+        With *expires_seconds*, the key expires that many seconds after the call, never earlier.
 
         >>> value.set("hello")
         True
@@ -126,7 +137,9 @@ class AsyncMethods(Store):
 
     async def get(self, *key: AnyStr, timeout_seconds: Timeout = None) -> AnyStr | None:
         """
-        Return the value, or the value of *key*; None if there is none.
+        Return the value of *key*, or None if there is none.
+
+        Besides its keys, a store holds one value that has no key. Omit *key* to read that value.
 
         >>> dictionary.get("shape") is None
         True
@@ -231,8 +244,9 @@ class AsyncMethods(Store):
         """
         Return the versions of *keys* at one moment, to pass to :meth:`transaction`.
 
-        This counts as a write: each key that was written since the last such call gets a new random
-        id, its *stamp*.
+        A version consists of the key's value and a *stamp*: a random id that lasts until the key is
+        next written. This call stores a new stamp for each existing key that has none, so it counts
+        as a write.
         """
         if not keys:
             return {}
@@ -246,8 +260,8 @@ class AsyncMethods(Store):
         """
         Return the keys that begin with *prefix* and their values, all at one moment, as a dict.
 
-        To follow the keys from that moment on without a gap, pass the result's ``link`` to
-        ``watch`` as *from_link*.
+        The result's ``link`` attribute is the position in the replicated log at which the keys were
+        read. Pass it to ``watch`` as *from_link* to see every change made after that moment.
 
         >>> dictionary.set_many({"db/host": "alpha", "db/port": 5432, "debug": "no"})
         >>> dictionary.get_prefix("db/")
@@ -283,10 +297,11 @@ class AsyncMethods(Store):
         timeout_seconds: Timeout = None,
     ) -> list[Any] | None:
         """
-        Run *commands* atomically and once, if each *watched* key still has its value or version.
+        Run *commands* atomically, provided that the keys in *watched* are as expected.
 
-        Return their results, or None if a key differs and nothing was done. Map a key to None in
-        *watched* to require that it does not exist.
+        *watched* maps each key to its expected value, to a version from :meth:`get_versions`, or to
+        None if the key must not exist. If any key differs, do nothing and return None. Otherwise,
+        run the commands once and return their results.
 
         >>> dictionary.set("stock", "3")
         True
@@ -331,9 +346,9 @@ class AsyncMethods(Store):
 
     async def call(self, *command: Argument, timeout_seconds: Timeout = None) -> Any:
         """
-        Return the result of any *command*, such as one of your own state machine.
+        Run any *command* and return its result. Raises CommandError if the command fails.
 
-        Raises CommandError if the command fails.
+        This also works for commands that you have defined in a state machine of your own.
 
         >>> dictionary.call("SET", "colour", "blue", "GET") is None
         True
@@ -355,29 +370,36 @@ class AsyncMethods(Store):
 
     async def add_member(self, uid: str, *, peer: str, client: str, force: bool = False) -> int:
         """
-        Add server *uid* at these addresses; return the link that holds the change.
+        Add server *uid* to the cluster; return the number of the log entry that records the change.
 
-        The new server votes as soon as it runs and has caught up, which :meth:`members` shows;
-        until then, no other server can be added, replaced or removed.
+        *peer* is the server's address for other servers, and *client* is its address for clients.
+        The new server gets a vote as soon as it is running and has caught up. Until then, no other
+        server can be added, replaced or removed. :meth:`members` shows whether it votes yet.
 
-        Like any change of the members or rules, this raises RefusedError if the members that answer
-        would be too few for a quorum afterwards. *force* skips that check, and may leave the
-        cluster unable to decide anything.
+        Like any change of the members or shared settings, this raises RefusedError if too few
+        members would be responding to form a quorum after the change. *force* skips that check,
+        and may leave the cluster unable to decide anything.
         """
         return await self._reconfigure(("MEMBERS", "ADD", uid, peer, client), force=force)
 
     async def remove_member(self, uid: str, *, force: bool = False) -> int:
         """
-        Remove *uid*, whether or not it votes yet; return the link that holds the change.
+        Remove server *uid*; return the number of the log entry that records the change.
 
-        Keep the server running until the next link is decided: until then it may be needed.
+        The server may be a voting member, or one that does not vote yet. Keep it running until the
+        following log entry has been decided, because the cluster may need it until then.
         """
         return await self._reconfigure(("MEMBERS", "REMOVE", uid), force=force)
 
     async def replace_member(
         self, old: str, uid: str, *, peer: str, client: str, force: bool = False
     ) -> int:
-        """Give the vote of *old* to *uid* once *uid* has caught up; return the change's link."""
+        """
+        Replace the member *old* with the new server *uid*.
+
+        The new server takes over the old member's vote once it has caught up. Return the number of
+        the log entry that records the change.
+        """
         return await self._reconfigure(("MEMBERS", "REPLACE", old, uid, peer, client), force=force)
 
     async def rules(self) -> dict[str, int]:
@@ -385,7 +407,12 @@ class AsyncMethods(Store):
         return dict(with_members(await self._member_list()).rules)
 
     async def set_rule(self, name: str, value: int, *, force: bool = False) -> int:
-        """Change the rule *name* from the next link on; return the link that holds the change."""
+        """
+        Set the cluster-wide setting (the *rule*) called *name* to *value*.
+
+        Return the number of the log entry that records the change. The new value takes effect with
+        the following log entry.
+        """
         return await self._reconfigure(("RULES", "SET", name, str(value)), force=force)
 
 
@@ -394,7 +421,7 @@ class BlockingMethods(Store):
 
     @abstractmethod
     def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
-        """Return the outcome of any *command* as a value, even if it failed."""
+        """Run any *command* and return its outcome. A failed outcome is returned, not raised."""
 
     @override
     async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:

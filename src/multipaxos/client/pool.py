@@ -24,8 +24,8 @@ A = TypeVar("A")
 
 SESSIONS_MAX = 100
 """
-The most sessions for requests. Each has a connection, and by default macOS allows a process only
-256 open files.
+The maximum number of sessions that a pool opens for requests. Each session has a connection, and by
+default macOS allows a process only 256 open files.
 """
 
 
@@ -34,7 +34,8 @@ class _Waiter:
     """
     A call that waits for a free session.
 
-    The earliest deadline is served first, since that call may be renewing a lock's lease.
+    The call with the earliest deadline is served first, so that an urgent call, such as the renewal
+    of a lock's lease, does not wait behind the others.
     """
 
     deadline: float
@@ -48,13 +49,15 @@ class _Waiter:
 @dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
 class Pool:
     """
-    The sessions of one client, which threads may share.
+    The sessions of one client. Several threads may share a pool.
 
-    Each session has its own client name, and at most one request in flight. That is necessary
-    because, to recognize retries, the servers remember only the newest request of each name.
+    Each session identifies itself to the servers by a client name of its own, and has at most one
+    request in flight. That is necessary because the servers recognize retries by remembering only
+    the newest request from each client name.
 
-    *sessions*, *shells* and *streams* are weak sets. So they do not keep alive a watch that the
-    program has abandoned, or a session that was lost when a signal handler raised an exception.
+    *sessions*, *shells* and *streams* are weak sets, so that abandoned objects can be freed. One
+    example is a watch (a subscription to key changes) that the program has dropped. Another is a
+    session that was never returned to the pool because a signal handler raised an exception.
     """
 
     name: str
@@ -65,17 +68,20 @@ class Pool:
     database: int = 0
     seconds: Callable[[], float] = boot_seconds
     sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
-    """All sessions for requests, busy or idle."""
+    """All the sessions that :meth:`run` uses for requests, whether busy or idle."""
     waiters: list[_Waiter] = field(default_factory=list)
     """The calls that wait for a session, as a heap."""
     idle: list[ClientSession] = field(default_factory=list)
     """The sessions that have no request in flight, with the most recently used one last."""
     shells: WeakSet[Shell] = field(default_factory=WeakSet)
-    """The shells (connections) to close when the pool is closed, including those of watches."""
+    """
+    The I/O objects (*shells*) to close when the pool is closed. They hold the connections, both for
+    requests and for watching keys.
+    """
     streams: WeakSet[Any] = field(default_factory=WeakSet)
     """The connections that this client's watches share; see :mod:`multipaxos.client.streams`."""
     too_wide: set[str] = field(default_factory=set)
-    """The key prefixes whose watch was refused, because the user may not read all their keys."""
+    """Key prefixes that a server refused to watch, as they cover keys the user may not read."""
     is_closed: bool = False
     lock: threading.RLock = field(default_factory=threading.RLock)
 
@@ -85,9 +91,10 @@ class Pool:
 
     def after_fork(self) -> None:
         """
-        Forget the parent process's calls, and replace the lock, since one of them may hold it.
+        Reset the pool in a child process after a fork.
 
-        Sessions and shells handle forks themselves.
+        Forget the calls that were in progress in the parent. Replace the lock, because one of those
+        calls may have been holding it. Sessions and their connections handle forks themselves.
         """
         self.lock = threading.RLock()
         self.sessions, self.waiters = WeakSet(self.idle), []
@@ -96,10 +103,12 @@ class Pool:
         self, work: Callable[..., Awaitable[A]], *arguments: object, deadline: float
     ) -> A:
         """
-        Call *work* with a session and *arguments*. The most recently used idle session is taken.
+        Borrow a session, and call the function *work* with that session and *arguments*.
 
-        A program that makes one request at a time thus always uses the same client name. Once the
-        servers have applied a request of that name, they skip any older one that arrives late.
+        The most recently used idle session is chosen. So a program that makes one request at a time
+        always uses the same session. That keeps its requests in order: once the servers have
+        applied a request, they skip any older request from the same session that arrives late.
+
         Raises NotReachableError if all sessions stay busy until the *deadline*.
         """
         with self.lock:
@@ -108,9 +117,9 @@ class Pool:
         try:
             return await work(session, *arguments, deadline=deadline)
         finally:
-            # The session can be reused even after an exception. It may keep its client name
-            # whatever the last request's outcome was (see ClientSession), and it drops a connection
-            # on which a reply is still due (see ClientSession.ask).
+            # The session can be reused even after an exception. Its client name stays valid, no
+            # matter how the last request ended (see ClientSession). And if a reply is still due on
+            # its connection, the session drops that connection (see ClientSession.ask).
             self._release(session)
 
     async def _find_session(self, deadline: float) -> ClientSession:

@@ -1,14 +1,14 @@
 """
-Changes the cluster's members and rules: refuses what is dangerous, and retries on conflicts.
+Change the cluster's members or its shared settings (its *rules*), unless the change is unsafe.
 
-The *rules* are the settings that all servers share; the members and the rules together are the
-*charter*. A *link* is one numbered entry of the cluster's replicated log. A server that was added
-but does not vote yet is called *expected*.
+The members and the rules together are the *charter*. A *link* is one numbered entry of the
+cluster's replicated log. A server that was added but does not vote yet is called *expected*.
 
 The servers refuse invalid changes when they apply them. But that replicated code cannot know which
 servers answer at the moment: removing one of three servers while another is down would leave a
-cluster that can decide nothing. This module checks for that danger. It works through any server:
-one that a client is connected to, or one embedded in this program.
+cluster that can decide nothing. This module checks for that danger, and retries a change after a
+harmless conflict. It works through any server: one that a client is connected to, or one embedded
+in this program.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
@@ -27,18 +27,21 @@ from multipaxos.machines.charter import CHANGED_MEANWHILE, MULTIPAXOS, Charter, 
 from multipaxos.machines.state_machine import Command, Failure
 
 NEAR_LINKS = 1000
-"""The most links that a member may be behind and still count as able to vote."""
+"""A member that is more than this many log entries behind counts as unable to vote."""
 FIRST_PAUSE_SECONDS = 0.05
 LONGEST_PAUSE_SECONDS = 0.5
 PATIENCE_SECONDS_MAX = 5.0
 """The longest wait for the members to answer a probe, even if the call's timeout is longer."""
 JUST_NOW = "nothing can be decided just now"
-"""The start of the error message for a cluster in which too few members answer already."""
+"""The start of the error message if too few members answer even before the change is made."""
 AFTERWARDS = "nothing could be decided after this change"
 """The start of the error message for a change that would leave too few members that answer."""
 PENDING = "another change of the members is pending"
 CONFLICT = CHANGED_MEANWHILE.partition("{")[0]
-"""The start of the servers' error for a charter that has changed since the caller read it."""
+"""
+The start of the error message that a server returns if the members or rules have changed since the
+caller read them.
+"""
 
 Reconfiguration: TypeAlias = tuple[str, ...]
 """
@@ -67,10 +70,12 @@ def _command_of(change: Reconfiguration, since: int, known: Sequence[Member] = (
     """
     Return the command for *change*.
 
-    The servers accept it only if the charter was last changed in the link with the number *since*.
+    *since* is the number of the log entry that last changed the members or rules. The servers
+    refuse the command if there has been another change after that entry.
 
-    A command that adds a server also carries the addresses of the *known* members. Before the first
-    such command, the original members' addresses are only in the configuration files.
+    A command that adds a server also carries the addresses of the existing members, listed in
+    *known*. This records the original members' addresses, which at first are only in the
+    configuration files.
     """
     addresses = (f"{m.uid},{m.peer},{m.client}" for m in known if m.peer and m.client)
     told = addresses if change[1] in ("ADD", "REPLACE") else ()
@@ -81,11 +86,13 @@ async def reconfigure(
     server: Access, change: Reconfiguration, *, force: bool, patience_seconds: float
 ) -> int:
     """
-    Make *change* once; return the link that holds it.
+    Apply *change* through *server*; return the number of the log entry that records it.
 
-    Raises CommandError if the change is invalid, or conflicts with another one. Raises RefusedError
-    if another change of the members is pending, or if too few members answer to continue after it;
-    *force* skips only the check for members that answer.
+    The change is applied at most once. Raises CommandError if it is invalid, or conflicts with
+    another change. Raises RefusedError if an earlier change of the members is still pending.
+
+    Also raises RefusedError if too few members answer to form a quorum, either now or after the
+    change. *force* skips only this quorum check.
     """
     seen = await server.read_members(asks_around=not force)
     if not force:
@@ -98,8 +105,8 @@ async def reconfigure(
         now = charter_of(await server.read_members(asks_around=False))
         if _plan_of(now) != _plan_of(basis):
             break
-        # The conflict is harmless: an expected server has caught up, or a member has rejoined. Try
-        # again, based on the new charter.
+        # The conflicting change was harmless: a newly added server has caught up, or a member has
+        # rejoined. Try again, based on the current members and rules.
         basis = now
         await server.pause(FIRST_PAUSE_SECONDS)
         outcome = await server.execute(_command_of(change, basis.since, known))
@@ -126,11 +133,13 @@ def why_unsafe(
     change: Reconfiguration, member_list: MemberList, *, heard_seconds: float
 ) -> str | None:
     """
-    Return why the cluster could decide nothing after *change*; None if it could.
+    Return the reason why *change* is unsafe, or None if it is safe.
 
-    A member that has been silent for longer than *heard_seconds* counts as not answering. A new
-    server counts as answering, since it gets its vote only once it runs and has caught up. Raises
-    CommandError if the servers would refuse the change anyway.
+    A change is unsafe if too few members answer to form a quorum, either before or after it. A
+    member that has been silent for longer than *heard_seconds* counts as not answering. A new
+    server counts as answering, since it gets its vote only once it runs and has caught up.
+
+    Raises CommandError if the servers would refuse the change anyway.
     """
     before = charter_of(member_list)
     after, result = charter.amend(before, before.since + 1, _command_of(change, before.since))
@@ -217,7 +226,7 @@ SHARE_FOR_CHECKS = 0.5
 async def member_list(
     session: ClientSession, *, deadline: float, asks_around: bool = False
 ) -> MemberList:
-    """Return what the server that answers knows about the members."""
+    """Ask a server for its list of the cluster's members."""
     packed = pack("MULTIPAXOS", "MEMBERS", *(["CHECK"] * asks_around))
     _, reply = await session.question(packed, deadline=deadline)
     return read_member_list(reply)
@@ -226,7 +235,7 @@ async def member_list(
 async def reconfigure_through(
     session: ClientSession, change: Reconfiguration, *, force: bool, deadline: float
 ) -> int:
-    """Make *change* with :func:`reconfigure`; return the link that holds it."""
+    """Apply *change* through *session*; return the number of the log entry that records it."""
     patience_seconds = SHARE_FOR_CHECKS * (deadline - session.seconds())
     read_members = partial(member_list, session, deadline=deadline)
     server = Access(read_members, partial(session.execute, deadline=deadline), session.shell.pause)

@@ -15,9 +15,9 @@ from multipaxos.client.wire import outcome_of
 
 SETTLED = (Code.FORGOTTEN, Code.NOT_PROPOSED, Code.SUPERSEDED)
 """
-The codes with which an Unknown outcome is final: every server would give the same answer.
+The codes that make an Unknown outcome final, because every server would give the same answer.
 
-After any other Unknown, a retry at another server may still find out what happened.
+If an Unknown outcome has any other code, a retry at another server may still reveal what happened.
 """
 TEMPORARY = (Code.BUSY, Code.NOT_MEMBER)
 """The codes of the refusals after which another attempt may succeed."""
@@ -27,7 +27,7 @@ class RequestState:
     """What is known about one request."""
 
     def __init__(self) -> None:
-        """Start before anything was sent."""
+        """Create the state of a request that has not been sent yet."""
         self.may_be_taken = False
         """Whether an attempt was sent and neither answered nor refused, so it may take effect."""
         self.strangers: set[Endpoint] = set()
@@ -38,7 +38,7 @@ class RequestState:
         """For each server, why the last attempt there gave no outcome."""
 
     def is_hopeless(self, server: Endpoint, error: ClientError, servers: Servers) -> bool:
-        """Record an *error* that kept the request from *server*; tell whether to stop trying."""
+        """Record that *error* prevented sending to *server*; return whether to stop trying."""
         # These errors go straight to the caller, unless an earlier attempt may still take effect:
         # then the outcome must be reported as unknown.
         if (
@@ -64,14 +64,14 @@ class RequestState:
             self.strangers.discard(server)
 
     def unanswered(self, server: Endpoint, reason: str) -> None:
-        """Record that *server* was asked, but its answer, if any, does not tell what it did."""
+        """Record that *server* was sent the request, but did not say whether it took effect."""
         self.may_be_taken = True
         self._reasons[server] = reason
 
     def judge(
         self, server: Endpoint, reply: object, *, is_in_bytes: bool = False
     ) -> Outcome | None:
-        """Return the outcome in the *reply* of *server*; None if another attempt may say more."""
+        """Return the final outcome in *server*'s *reply*, or None if the request needs a retry."""
         try:
             outcome = outcome_of(reply, is_in_bytes=is_in_bytes)
         except ProtocolError as error:

@@ -1,5 +1,5 @@
 """
-Decide which server to ask next, and for how long.
+Decide which server a client asks next, and how long the client waits for an answer.
 
 The *chain* is the cluster's replicated log, and a *link* is one numbered entry of it. A recovery or
 a restore ends a chain and begins a new one, its *successor*.
@@ -26,15 +26,15 @@ REST_SECONDS_MAX = 0.5
 
 PATIENCE_SECONDS = 2.0
 """
-The wait for each server in the first round of attempts; it doubles in each further round.
+How long to wait for each server in the first round of attempts. The wait doubles with each round.
 
-A server that hangs, or whose machine is gone, does not close its connections. The other servers
-take over in about this time. Sending the request to one of them too is harmless, because they
-recognize a retry by its request id.
+A server that hangs, or whose machine is gone, does not close its connections, so the client needs a
+timeout. This value is about the time that the other servers need to take over. Resending the
+request to another server is harmless, because the servers recognize a retry by its request id.
 """
 
 ID_LENGTH_MAX, NAME_LENGTH_MAX = 40, 23
-"""The longest client id and the longest name. An id is a name followed by a random part."""
+"""The maximum lengths of a client id and a client name. An id is a name plus a random suffix."""
 
 
 class Identity(NamedTuple):
@@ -47,31 +47,32 @@ class Identity(NamedTuple):
 @dataclass(slots=True)
 class Progress:
     """
-    How far the chain has got, by the highest link number that any server has reported.
+    The highest log position (entry number) that any server has reported to this client.
 
-    If two threads report at once, the lower number may win. That is safe, because requests use the
-    number only as a lower bound (``Request.since``).
+    If two threads update it at once, the lower number may win. That is safe, because requests use
+    the number only as a lower bound (``Request.since``).
     """
 
     link: int = 0
-    """The newest link that a server is known to be working on."""
+    """The number of the newest log entry that any server is known to be working on."""
     server: Endpoint | None = None
-    """The server that reported that link."""
+    """The server that reported the log position in the ``link`` field."""
     setbacks: int = 0
     """
-    How often link numbers went backwards.
+    The number of times that the log position has jumped backwards.
 
-    A restored or recovered chain takes its first number from a clock, so with a wrong clock it can
-    begin below the old chain's end.
+    After the cluster is restored or recovered, it starts a new log, whose first entry number is
+    derived from the current time. If the clock is wrong, that number can be lower than the old
+    log's last one.
     """
 
     def hear(self, link: int, server: Endpoint) -> None:
-        """Record that *link* is in progress at *server*."""
+        """Record that *server* is working on log entry number *link*."""
         if link > self.link:
             self.link, self.server = link, server
 
     def change_chain(self, link: int, server: Endpoint) -> None:
-        """Record that *server* is working on *link* of a new chain, after a recovery or restore."""
+        """Record that *server* is at position *link* of a new log, after a recovery or restore."""
         self.setbacks += link < self.link
         self.link, self.server = link, server
 
@@ -89,27 +90,35 @@ class Servers:
         identities: Mapping[Endpoint, Identity] | None = None,
         record: ChainRecord | None = None,
     ) -> None:
-        """Begin with the first of *endpoints*. *identities* says who should answer at each one."""
+        """
+        Store the *endpoints*; the first one will be tried first.
+
+        *identities* says which server is expected at each endpoint.
+        """
         self._identities = dict(identities or {})
         self.record = record
         """
-        The file that remembers recoveries and restores across restarts; None if there is none.
+        The file in which the client notes each recovery or restore of the cluster, so that it still
+        knows of them after a restart. None if the client has no such file.
         """
         self.successor: Successor | None = None
-        """The chain that the client uses, if it began with a recovery or a restore; else None."""
+        """
+        The replicated log that the client uses, if that log replaced an earlier one when the
+        cluster was recovered or restored. Otherwise None.
+        """
         self.progress = Progress()
         self.given = tuple(dict.fromkeys(endpoints))
         """The endpoints that the program or its configuration named."""
         self.learned: Mapping[Endpoint, Identity] = {}
         """The members that a server has reported, except those whose endpoints are in *given*."""
         self.chain = ""
-        """The name of the chain that the client uses; empty until a server has told it."""
+        """The name of the cluster's replicated log; empty until a server has reported the name."""
         self._link = 0
-        """The newest link of *chain* when a server last reported its members."""
+        """The log position that a server sent with the most recent member list."""
         self._origins: set[str] = set()
         """
-        The origins of *chain* and of its predecessors. An *origin* is the part of a chain's name
-        that its successors keep.
+        The origins of the current replicated log and of the logs that it replaced. An *origin* is
+        the part of a log's name that stays the same when a recovery or restore starts a new log.
         """
         self.learn_at = inf
         """When to ask a server for the members again."""
@@ -118,7 +127,7 @@ class Servers:
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:
-        """All endpoints, the given ones first."""
+        """All endpoints: first the configured ones, then those learned from a server."""
         return (*self.given, *self.learned)
 
     def identity_of(self, server: Endpoint) -> Identity | None:
@@ -127,12 +136,13 @@ class Servers:
 
     def follow(self, chain: str, *, succeeds: str, link: int) -> bool:
         """
-        Adopt the *chain* that a server reports; return False if it must not be used.
+        Switch to the replicated log that a server reports; return False if it must not be used.
 
-        The server is at *link*. *succeeds* names the previous chain, if there was one.
+        *chain* is the log's name, and *link* is the server's position in it. Recovering or
+        restoring a cluster starts a new log; *succeeds* then names the previous log.
 
-        A client follows recoveries and restores, even if it has missed some in between. It never
-        goes back to an earlier chain, or over to an unrelated one.
+        The client moves on to a newer log, even if it has missed some logs in between. It never
+        switches to an earlier log, or to an unrelated one.
         """
         origins = {origin_of(name) for name in (chain, succeeds) if name}
         is_later = bool(succeeds and origins & self._origins) and link > self._link
@@ -148,7 +158,13 @@ class Servers:
         return True
 
     def why_over(self, chain: str, *, succeeds: str, link: int) -> str | None:
-        """Return an error message if *chain*, at *link*, has a known successor; else None."""
+        """
+        Return an error message if a server's log is known to be obsolete, or else None.
+
+        A log becomes obsolete when a recovery or restore of the cluster starts a new one. *chain*
+        is the name of the server's log, and *link* is the server's position in it. *succeeds* names
+        the log that came before it, if any.
+        """
         known = (self.successor, *(self.record.successors if self.record else ()))
         later = [one for one in known if one and one.supersedes(chain, link, succeeds=succeeds)]
         if not later:
@@ -159,17 +175,21 @@ class Servers:
         )
 
     def replace_given(self, other: "Servers") -> None:
-        """Take the given servers of *other*, because the configuration has changed."""
+        """Replace the configured endpoints with those of *other*, after a configuration change."""
         self.given, self._identities = other.given, other._identities  # noqa: SLF001 - the same class
         self.learn(self.learned)
 
     def learn_chain_soon(self) -> None:
-        """If the chain's name is unknown, make the next request first ask for the member list."""
+        """
+        Make the next request look up the name of the replicated log, if that name is unknown.
+
+        The request does so by first asking a server for the member list, which includes the name.
+        """
         if not self.chain:
             self.learn_at = -inf
 
     def learn(self, members: Mapping[Endpoint, Identity]) -> None:
-        """Replace the learned members by *members*."""
+        """Store the *members* that a server has reported, replacing those reported earlier."""
         self.learned = {
             endpoint: who for endpoint, who in members.items() if endpoint not in self.given
         }
@@ -177,7 +197,7 @@ class Servers:
             self.preferred = self.endpoints[0]
 
     def after(self, server: Endpoint | None) -> Endpoint:
-        """Return the endpoint after *server*; the first follows the last."""
+        """Return the endpoint after *server*, wrapping around at the end of the list."""
         endpoints = self.endpoints
         place = endpoints.index(server) + 1 if server in endpoints else 0
         return endpoints[place % len(endpoints)]
@@ -203,7 +223,7 @@ class Servers:
 
 @dataclass(slots=True, kw_only=True)
 class Attempts:
-    """The attempts at one request, in rounds through *servers*, until *deadline*."""
+    """The attempts to send one request. The servers are tried in rounds until the *deadline*."""
 
     servers: Servers
     deadline: float
@@ -218,7 +238,7 @@ class Attempts:
     rests: int = 0
     """The number of pauses so far."""
     gave_up: bool = False
-    """Whether the next pause would have passed the deadline, so that no attempt follows."""
+    """Whether the attempts were stopped because the next pause would end after the deadline."""
 
     @property
     def is_over(self) -> bool:
@@ -229,13 +249,15 @@ class Attempts:
         """
         Return the server to try, and the deadline for that attempt.
 
-        The server that is already *connected* is tried first. The deadline divides the remaining
-        time among the untried servers, so that a silent server leaves time for the others.
+        *connected* is the server to which a connection is already open, if any; it is tried first.
+        Each untried server gets at most an equal share of the remaining time, so that a silent
+        server leaves time for the others.
         """
         untried = self.servers.endpoints
         if self.tried or connected not in untried:
             if self.tried.issuperset(untried):
-                self.tried.clear()  # The only untried servers were removed, so begin a new round.
+                # The list of endpoints has shrunk, and no untried one is left. Begin a new round.
+                self.tried.clear()
             untried = tuple(s for s in self.servers.from_preferred() if s not in self.tried)
         server = connected if connected in untried else untried[0]
         assert server is not None, "an untried server exists"
@@ -273,7 +295,11 @@ def check_timeout(timeout_seconds: float) -> float:
 
 
 def check_name(name: str, what: str = "name", length_max: int = NAME_LENGTH_MAX) -> str:
-    """Return *name* if it is a valid client name, or raise a BadArgumentError about *what*."""
+    """
+    Return *name* if it is a valid client name; otherwise raise BadArgumentError.
+
+    *what* is the word that the error message uses for the name.
+    """
     if not re.fullmatch(rf"[A-Za-z0-9_.:-]{{1,{length_max}}}", name):
         raise BadArgumentError(
             f"{what} must be 1 to {length_max} letters, digits or '_', '-', '.', ':', not {name!r}"

@@ -46,11 +46,13 @@ from multipaxos.system.forking import tell_after_fork
 
 IDLE_SECONDS_MAX = 1.0
 """
-The idle time after which the client sends ``MULTIPAXOS HELLO`` before its next request.
+If a connection has been idle for longer than this, the client sends ``MULTIPAXOS HELLO`` before its
+next request.
 
-This avoids losing the request on a dead connection. The reply also gives a recent link number,
-which the request carries as ``Request.since``. Servers remember only recent requests, so with an
-old number they could not tell a new request from the retry of a forgotten one.
+That check keeps the request from being lost on a dead connection. The reply also gives the current
+position in the replicated log, which the request then carries as ``Request.since``. The position
+must be recent, because servers remember only recent requests. With an old position, they could not
+tell a new request from the retry of one that they have forgotten.
 """
 
 LEARN_AFTER_SECONDS = 1.0
@@ -66,7 +68,7 @@ TURNED_AWAY = {
     "ERR this server takes clients with TLS only": "it takes clients with TLS only: write "
     "rediss://HOST:PORT",
 }
-"""The error prefixes of a server that turns this client away, and their meanings."""
+"""How a server's error begins when it rejects a connection, mapped to a reason for the user."""
 
 
 def new_name(name: str) -> str:
@@ -77,14 +79,14 @@ def new_name(name: str) -> str:
 @dataclass(eq=False)
 class ClientSession:
     """
-    One client's conversation with one server at a time, through its *shell*.
+    A client's conversation with one server at a time. The *shell* object does the I/O.
 
-    The *name* and a *sequence* number together identify each request.
+    Each request is identified by the session's *name* and a *sequence* number.
 
-    A session makes one request at a time, and keeps its name even after an Unknown outcome. If the
-    old request is still on its way, the servers skip it once the chain holds a newer one of the
-    same name. That is allowed, because an Unknown request may or may not take effect. It also
-    helps: a late request cannot undo what the program did afterwards.
+    A session makes one request at a time. It keeps its name even if a request ends with an Unknown
+    outcome, and so may still be on its way. Once the replicated log holds a newer request from this
+    session, the servers skip the old request. That is allowed, because an Unknown request may or
+    may not take effect. It also helps: a late request cannot undo what the program did afterwards.
     """
 
     name: str
@@ -104,13 +106,13 @@ class ClientSession:
         """The server to which there is a usable connection, if any."""
         self.uses_bytes = self._is_packed = self.lacks_chain = False
         """
-        *uses_bytes* is true once a command had a bytes argument.
+        *uses_bytes* becomes true with the first command that has a bytes argument. From then on,
+        the session asks each server to send binary values in base64, which is faster than escaping.
 
-        The session then asks each server to send binary values in base64, which is faster than
-        escaping them. *_is_packed* is true once the connected server has been asked.
+        *_is_packed* is true once the connected server has been asked to use base64.
 
-        *lacks_chain* is true if the server that was last asked for the members has no replicated
-        state, although this client has already seen the cluster's chain.
+        *lacks_chain* is true if the last server that was asked for the member list had no
+        replicated log, although this client knows that the cluster has one.
         """
         self._heard_at = 0.0
         """When the connected server last answered."""
@@ -121,8 +123,8 @@ class ClientSession:
         """
         Take a new name and drop the connection.
 
-        Under its parent's name, a forked process would use the same request ids for other requests,
-        and the servers would mistake the child's requests for retries of the parent's.
+        If a forked child kept its parent's name, both processes would generate the same request
+        ids. The servers would then mistake the child's requests for retries of the parent's.
         """
         self.name, self.sequence, self.server = new_name(self.name), 0, None
         self.rng = Random()
@@ -135,7 +137,7 @@ class ClientSession:
 
     async def execute(self, command: Words, *, deadline: float) -> Outcome:
         """
-        Return the outcome of *command*, with the same request id in every attempt.
+        Send *command* and return its outcome. Retries reuse the request id.
 
         Raises NotReachableError, AuthenticationError or ClosedError only when it is certain that
         nothing was sent.
@@ -182,9 +184,10 @@ class ClientSession:
         """
         Send a query that changes nothing; return the server that answered, and its reply.
 
-        *packed* is the encoded query; if it is None, only find a server that answers. Raises
-        CommandError if the server rejects the query, RefusedError if the user lacks the right, and
-        NotReachableError if no server answers.
+        *packed* is the encoded query. If it is None, just find a server that answers.
+
+        Raises CommandError if the server rejects the query, RefusedError if the user lacks
+        permission, and NotReachableError if no server answers.
         """
         state, attempts = RequestState(), self._attempts(deadline)
         while not attempts.is_over:
@@ -233,20 +236,24 @@ class ClientSession:
     # -- one server --------------------------------------------------------------------------------
 
     def make_request(self, command: Command) -> Request:
-        """Return a request with the next id. A server must already have reported its link."""
+        """
+        Return a request for *command*, with the next request id.
+
+        Call this only after a server has reported its position in the replicated log.
+        """
         self.sequence += 1
         request_id = RequestID(self.name, self.sequence)
-        # The new request cannot be in any link below the one in progress, because those links were
-        # decided before it existed.
+        # *since* is the number of the log entry in progress. The new request cannot be in an
+        # earlier entry, because those entries were decided before the request existed.
         return Request(request_id=request_id, since=self.progress.link, command=command)
 
     async def make_request_anew(self, command: Command, *, deadline: float) -> Request:
         """
-        Give *command* a new request id, after asking the connected server for its current link.
+        Ask the connected server for its log position, then return a new request for *command*.
 
-        Use this only for a request that was certainly not proposed. Servers answer NOT_PROPOSED if
-        they have forgotten this client, and so cannot tell a new request from the retry of an old
-        one.
+        The new request has a new id. So use this only if the old request certainly never reached
+        the replicated log. It is needed after a NOT_PROPOSED reply, which means that the servers
+        have forgotten this client and cannot tell a new request from the retry of an old one.
         """
         assert self.server is not None, "it has just answered"
         self._heard_at = -inf
@@ -272,7 +279,8 @@ class ClientSession:
         try:
             link = await self._greet(server, deadline, is_new=not is_usable)
             if must_pack:
-                # An older server answers with an error, and goes on escaping binary values.
+                # Ask for binary values in base64. The reply can be ignored: an older server answers
+                # with an error and keeps escaping such values, which also works.
                 await self.ask(pack("MULTIPAXOS", "PACKED"), deadline=deadline)
             self._is_packed = self.uses_bytes
             if is_due or ((self.servers.chain or self.servers.record) and not is_usable):
@@ -282,8 +290,8 @@ class ClientSession:
         except ClientError:
             self.shell.disconnect()
             raise
-        # Record the link number only now, after the checks above. The number of a server with the
-        # wrong chain must not be recorded.
+        # Record the server's log position only now that the checks above have passed. A position
+        # from a server with an obsolete or unrelated log must not be recorded.
         self.progress.hear(link, server)
 
     async def ask(self, packed: bytes, *, deadline: float) -> Any:
@@ -302,11 +310,11 @@ class ClientSession:
 
     async def _learn(self, server: Endpoint, *, deadline: float) -> None:
         """
-        Ask the connected *server* for the chain's members and their addresses.
+        Ask the connected *server* for the cluster's members and their addresses.
 
-        Raises OtherServerError unless the server has the chain that this client has used, or a
-        successor of it. The link numbers that the client knows would mean nothing in any other
-        chain.
+        Raises OtherServerError if the server has the wrong replicated log, in which the positions
+        that this client knows would mean nothing. The right log is the one that the client has been
+        using, or one that replaced it when the cluster was recovered or restored.
         """
         self.servers.learn_at = self.seconds() + LEARN_SECONDS
         reply = await self.ask(pack("MULTIPAXOS", "MEMBERS"), deadline=deadline)
@@ -350,9 +358,9 @@ class ClientSession:
 
     async def _greet(self, server: Endpoint, deadline: float, *, is_new: bool) -> int:
         """
-        Greet *server* with ``MULTIPAXOS HELLO``, and return the link that it is working on.
+        Send ``MULTIPAXOS HELLO`` to *server*; return the number of the log entry it is working on.
 
-        If the connection *is_new*, also log in and select the database.
+        *is_new* is true for a new connection. In that case, also log in and select the database.
         """
         passwords = spellings(self.password) if is_new and self.password is not None else ()
         user = () if self.user in (None, DEFAULT_USER) else (str(self.user),)

@@ -1,9 +1,9 @@
 """
-A *shell* does all input, output and waiting for a session: it has a clock and one connection.
+A *shell* does the client's I/O and waiting. Each shell has a clock and at most one connection.
 
-The client's logic is written once, as coroutines. With asyncio's shell they suspend as usual. The
-blocking shell blocks instead, so they never suspend, and :func:`blocking` runs them without an
-event loop.
+The blocking client and the asyncio client share their logic, which is written as coroutines. With
+the asyncio shell, those coroutines suspend as usual. The blocking shell blocks the thread instead,
+so the coroutines never suspend, and :func:`blocking` can run them without an event loop.
 """
 
 from abc import ABC, abstractmethod
@@ -31,7 +31,7 @@ INCOMPLETE = object()
 def blocking(
     method: Callable[Concatenate[Any, P], Awaitable[A]],
 ) -> Callable[Concatenate[Any, P], A]:
-    """Wrap the async *method* as an ordinary method. It may block, but must never suspend."""
+    """Wrap an async *method* as an ordinary one. *method* may block, but must never suspend."""
 
     @wraps(method)
     def run(self: Any, /, *arguments: P.args, **options: P.kwargs) -> A:
@@ -51,9 +51,12 @@ finish: Callable[[Awaitable[A]], A] = blocking(lambda coroutine: coroutine)
 
 class Shell(ABC):
     """
-    Talks to one server at a time. All deadlines are times of the clock function *seconds*.
+    A connection to one server at a time, with a clock.
 
-    One caller uses it at a time; anybody may close it, which interrupts that caller.
+    The function *seconds* returns the current time; all deadlines refer to that clock.
+
+    Only one caller may use a shell at a time. Any thread or task may close the shell, which
+    interrupts that caller.
     """
 
     def __init__(self, *, seconds: Callable[[], float] = boot_seconds) -> None:
@@ -99,8 +102,8 @@ class Shell(ABC):
         Return the next reply. An error reply is returned as a hiredis.ReplyError, not raised.
 
         Raises NoReplyError if the connection breaks or the deadline passes, and ProtocolError for
-        an invalid reply. Both close the connection, because a late reply would be taken for the
-        next one.
+        an invalid reply. In these cases the connection is closed, so that a late reply cannot be
+        mistaken for the answer to the next request.
         """
         try:
             while (reply := self._parser.gets()) is INCOMPLETE:
@@ -134,12 +137,12 @@ class Shell(ABC):
             self._hang_up(connection)
 
     def close(self) -> None:
-        """Close for good; a call in progress fails with a closed connection."""
+        """Close the shell permanently. Any call in progress fails as its connection is closed."""
         self._closed.set()
         self.disconnect()
 
     def after_fork(self) -> None:
-        """Replace the event *_closed*, which belongs to the parent's threads or event loop."""
+        """Recreate the *_closed* event after a fork; the old one belongs to the parent process."""
         was_closed, self._closed = self._closed.is_set(), self.new_event()
         if was_closed:
             self._closed.set()
@@ -150,7 +153,7 @@ class Shell(ABC):
 
     @abstractmethod
     def new_event(self) -> Any:
-        """Return an event, of ``threading`` or ``asyncio``."""
+        """Return a new ``threading.Event`` or ``asyncio.Event``, whichever this shell uses."""
 
     @abstractmethod
     async def wait(self, event: Any, seconds: float) -> None:

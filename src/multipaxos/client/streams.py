@@ -1,14 +1,17 @@
 """
-The watches of one client share a few connections.
+Let a client's *watches* (feeds of key changes) subscribe to a few shared connections (*streams*).
 
-A *stream* is one connection that watches a key or a prefix; it has nothing to do with Redis'
-streams. Watches of the same key or prefix share one. Once there are NARROW_MAX such streams, all
-further watches share a *wide* one, which watches their common prefix. If the user may not read all
-keys with that prefix, the watches are split over several wide streams (*branches*), by the
+A watch reports the changes to one key, or to all keys with a prefix. It receives them through a
+*subscription* to a stream. These streams have nothing to do with Redis' streams.
+
+Watches of the same key or prefix share a stream. Once there are NARROW_MAX such streams, all
+further watches share a *wide* stream, which covers their common prefix. If the user may not read
+all keys with that prefix, the watches are split over several wide streams (*branches*), by the
 character that follows the prefix.
 
-No thread or task reads in the background. A caller that waits for a change reads the stream for all
-watches that share it (its *members*), and the other callers wait until it wakes them.
+No thread or task reads in the background. Instead, one of the callers that wait for a change reads
+the stream on behalf of all its subscriptions (its *members*). That caller wakes the other callers
+when their changes arrive.
 
 A *link* is one numbered entry of the cluster's replicated log.
 """
@@ -31,71 +34,80 @@ from multipaxos.system.forking import tell_after_fork
 
 NARROW_MAX = 6
 """
-The most *narrow* streams, which watch exactly the key or prefix that their watches want. Further
-watches share a wide stream.
+The maximum number of streams that are dedicated to a single key or prefix (*narrow* streams).
+Further watches share a *wide* stream, which covers their common prefix.
 """
 KEPT_MAX = 1024
 """
-The most changes in either of two buffers.
+The maximum number of changes in a buffer. There are two kinds of buffer.
 
 Each watch buffers the changes that its caller has not taken yet. Each stream buffers its recent
 changes, for new watches that start slightly in the past.
 """
 KEPT_VALUE_MAX = 4096
-"""The length of the longest value that a stream keeps among its recent changes."""
+"""
+The maximum length, in characters or bytes, of a value in a stream's buffer of recent changes. A
+change with a longer value empties that buffer.
+"""
 
 
 class Stream:
     """
-    One connection of *pool* that watches *target*, for several subscriptions.
+    A connection that receives the changes to *target* (a key or prefix) for its subscriptions.
 
-    A wide stream serves the watches whose key or prefix begins with *branch*. For any other stream,
-    *branch* is None.
+    *branch* is None if the stream is dedicated to a single key or prefix. Otherwise the stream is
+    *wide*: it can serve any watch whose key or prefix begins with the string *branch*.
     """
 
     def __init__(self, pool: Pool, target: Target, position: Position, branch: str | None) -> None:
-        """Begin after *position*, without members or a connection."""
+        """Create a stream of the changes after *position*. It does not connect yet."""
         self.pool, self.branch, self.is_wide = pool, branch, branch is not None
-        # The subscriptions that this stream serves, by key; None stands for those of a prefix. All
-        # references are weak, so a watch that the program abandons disappears from here.
+        # The subscriptions that this stream serves, grouped by the key that they watch. Those that
+        # watch a prefix are stored under None. All references are weak, so a watch that the program
+        # abandons disappears from here.
         self.members = WeakValueDictionary[str | None, WeakSet[Subscription]]()
         self.newcomers: WeakSet[Subscription] = WeakSet()
-        """Subscriptions that need changes which this stream lacks, and wait for it to restart."""
+        """
+        The subscriptions that are waiting for this stream to restart, because they need changes
+        that it does not provide yet.
+        """
         self._start(target, position)
         self.after_fork()
         tell_after_fork(self)
 
     def after_fork(self) -> None:
-        """Forget the parent process's callers."""
+        """Forget the calls that were reading or waiting in the parent process before a fork."""
         self.reader: Subscription | None = None
-        """The subscription whose caller is reading from the connection now, if any."""
+        """The subscription that is currently reading the connection on behalf of all, if any."""
         self.waiting: dict[Subscription, Any] = {}
         """
-        The subscriptions whose callers wait for the reader, each with the event that wakes it.
+        The subscriptions that are waiting while another one reads the connection. Each is mapped to
+        the event that wakes it.
         """
 
     def _start(self, target: Target, position: Position) -> None:
         self.target, self.position, self.begin = target, position, position
         """
-        The members have been given all changes up to *position*.
+        *position* is how far the stream has got: its subscriptions have been given all changes up
+        to that point.
 
-        *begin* is the position after which *recent* still holds every change.
+        *begin* is where the *recent* buffer starts: the buffer holds every change after that point.
         """
         self.recent: deque[tuple[Position, Change]] = deque()
         self.is_interrupted = False
-        """Whether the connection was closed, so that the next reader must restart the stream."""
+        """Whether the connection was closed. If so, the stream is restarted before it is read."""
         self.session = self.pool.make()
         self.watching = Watching(self.session, self.pool.make_session(), target, position)
 
     def serves(self, one: "Subscription") -> bool:
-        """Tell whether this stream has every change that the subscription *one* needs."""
+        """Tell whether this stream has every change that the given subscription needs."""
         wanted, own = one.target, self.target
         is_wider = own.key is None and wanted.begins_with.startswith(own.begins_with)
         is_alike = wanted.is_in_bytes == own.is_in_bytes and one.position >= self.begin
         return is_alike and (wanted == own or (self.is_wide and is_wider))
 
     def add(self, one: "Subscription") -> None:
-        """Add the subscription *one*. If the stream lacks changes for it, force a restart."""
+        """Add a subscription. If it needs changes that this stream lacks, force a restart."""
         one.stream = self
         if not self.serves(one):
             self.newcomers.add(one)
@@ -109,7 +121,7 @@ class Stream:
 
     def remove(self, one: "Subscription") -> None:
         """
-        Remove the subscription *one*, which may then join another stream.
+        Remove a subscription, which may then join another stream.
 
         The connection is closed if no subscription is left.
         """
@@ -128,17 +140,17 @@ class Stream:
         _find_reader(self)
 
     def wake(self, one: "Subscription") -> None:
-        """Wake the caller of the subscription *one*, if it waits."""
+        """Wake the thread or task that is waiting on the given subscription, if there is one."""
         if event := self.waiting.pop(one, None):
             event.set()
 
     def interrupt(self) -> None:
-        """Close the connection, which stops the reader. The next reader restarts the stream."""
+        """Close the connection, aborting any read. The stream restarts before the next read."""
         self.is_interrupted = True
         self.pool.drop(self.session)
 
     def restart(self) -> None:
-        """Prepare a new connection that serves the members and those that are waiting to join."""
+        """Prepare a new connection, for the current subscriptions and those waiting to join."""
         members = self._everybody()
         for one in members:
             one.position = max(one.position, self.position)
@@ -152,7 +164,7 @@ class Stream:
             self.add(self.newcomers.pop())
 
     def pass_on(self, change: Change | None) -> None:
-        """Give the *change* that the reader got, if any, to the members that want it."""
+        """Pass the *change* that was just read, if any, to the subscriptions that want it."""
         position = self.watching.position
         if change is not None and change.missed:
             self._dissolve_at_gap(position, change)
@@ -171,11 +183,11 @@ class Stream:
 
     def _dissolve_at_gap(self, position: Position, gap: Change) -> None:
         """
-        Remove all subscriptions, because the servers no longer have some changes (the *gap*).
+        Remove all subscriptions, because the servers no longer have some of the changes.
 
-        A watch that missed changes must be told the current value of its key. The *gap* carries
-        only the value of this stream's own key. So a watch of another key needs a stream of its own
-        to learn its value.
+        A watch that missed changes must be told the current value of its key. *gap* is the notice
+        that changes were missed, and it carries a value only for the key that this stream watches.
+        So an affected watch of any other key is marked to get a stream of its own.
         """
         self.pool.streams.discard(self)
         for one in [*self._everybody(), *self.newcomers]:
@@ -196,10 +208,10 @@ class Stream:
 
 
 class Subscription:
-    """The part of a watch that takes its changes from a shared stream of *pool*."""
+    """A watch's subscription to a stream, which it may share with other watches in *pool*."""
 
     def __init__(self, pool: Pool, link: int, key: Text | None, prefix: Text | None) -> None:
-        """Watch *key*, or all keys that begin with *prefix*, starting after *link*."""
+        """Watch *key*, or all keys with *prefix*, for changes after log entry number *link*."""
         what = key if prefix is None else prefix
         text = "" if what is None else as_texts([what])[0]
         if not isinstance(text, str):
@@ -207,17 +219,20 @@ class Subscription:
         is_key = prefix is None and key is not None
         self.target = Target(text if is_key else None, text, isinstance(what, bytes))
         self.position = Position(pool.servers.progress.setbacks, link, END_OF_LINK)
-        """All changes up to here have been received, though the caller may not have taken them."""
+        """
+        The log position up to which all changes have been received. Some of them may still be
+        waiting in *changes*.
+        """
         self.changes: deque[Change] = deque()
         """The changes that were received, and that the caller has not taken yet."""
         self.stream: Stream | None = None
         self.same_key_members: WeakSet[Subscription] | None = None
         """
-        The stream's set of the members with this key. The stream holds that set only weakly, so
-        this reference keeps it alive.
+        The set in which the stream groups this subscription with others that watch the same key.
+        The stream holds that set only weakly, so this reference keeps it alive.
         """
         self.is_alone = self._is_closed = False
-        """*is_alone* is true if the watch must get a stream of its own when it next joins one."""
+        """*is_alone* is true if this watch needs a new stream, rather than an existing one."""
         self._pool = pool
         with pool.lock:
             self._join()
@@ -231,7 +246,11 @@ class Subscription:
         return is_due
 
     async def next_change(self, until: float = inf) -> Change | None:
-        """Return the next change, or None at the time *until*. Raises ClosedError once closed."""
+        """
+        Wait for the next change and return it; return None if the deadline *until* passes first.
+
+        Raises ClosedError if the watch or its client is closed.
+        """
         seconds = self._pool.seconds
         try:
             while not isinstance(found := self._take(), Change):
@@ -268,11 +287,11 @@ class Subscription:
             return stream, None
 
     async def _read(self, stream: Stream, until: float) -> None:
-        """Read one change from *stream* for all its members, and stop being its reader."""
+        """Read one change for all subscriptions of *stream*, then let another caller read."""
         change = None
         try:
-            # ClosedError here may only mean that the stream was interrupted for a restart. If this
-            # watch itself was closed, the next _take raises the error.
+            # Ignore ClosedError, since the stream may merely have been interrupted for a restart.
+            # If this watch itself was closed, the next call of _take raises the error.
             with suppress(ClosedError):
                 change = await stream.watching.next_change(until)
         except RefusedError:
@@ -296,7 +315,7 @@ class Subscription:
                 _find_reader(self.stream)
 
     def close(self) -> None:
-        """End the watch, and the wait of its caller."""
+        """End the watch, and wake any caller that is waiting for its next change."""
         with self._pool.lock:
             self._is_closed = True
             if self.stream is not None:
@@ -317,7 +336,12 @@ class Subscription:
 
 
 def _branch_of(text: str, too_wide: Iterable[str]) -> str:
-    """Return the shortest prefix of *text* that is longer than all its prefixes in *too_wide*."""
+    """
+    Return the shortest prefix of *text* that is not known to cover too many keys.
+
+    *too_wide* holds the prefixes that the servers refused to watch. The result is one character
+    longer than the longest of those that *text* begins with, or empty if none matches.
+    """
     return text[: max((len(each) + 1 for each in too_wide if text.startswith(each)), default=0)]
 
 

@@ -1,4 +1,8 @@
-"""Batches the concurrent calls of threads; see :mod:`multipaxos.client.coalescing`."""
+"""
+Combine calls that several threads make at the same time into one shared request (a *batch*).
+
+See :mod:`multipaxos.client.coalescing`.
+"""
 
 import threading
 from collections.abc import Sequence
@@ -10,18 +14,18 @@ from multipaxos.machines.state_machine import Command
 
 
 class ThreadCaller(Caller):
-    """A thread that waits for its answer, or for its turn to send a shared request."""
+    """A thread that waits for its answer, or for its turn to send a batch of calls."""
 
     __slots__ = ("_news", "answer", "companions", "is_told")
 
     def __init__(self, command: Command, deadline: float) -> None:
-        """Record the call, and take the lock on which its thread then sleeps."""
+        """Record the call, and acquire a lock so that :meth:`wait` blocks until it is released."""
         super().__init__(command, deadline)
         self.answer: Answer = None
         """The answer to its command; valid only once *is_told* is true."""
         self.is_told = False
         self.companions: Sequence[ThreadCaller] = ()
-        """The callers whose shared request this thread must send, including itself."""
+        """The callers whose commands this thread must send as one batch. It is one of them."""
         self._news = threading.Lock()
         """A lock used as a signal: it is released when there is an answer or a request to send."""
         self._news.acquire()
@@ -39,12 +43,16 @@ class ThreadCaller(Caller):
         self._news.release()
 
     def wait(self, seconds: float = -1) -> bool:
-        """Wait at most *seconds* for an answer or a request to send; tell whether one came."""
+        """
+        Wait at most *seconds* to be woken; return False on a timeout.
+
+        The thread is woken when its answer has arrived, or when it must send a batch.
+        """
         return self._news.acquire(timeout=seconds)
 
 
 class ThreadCoalescer(Coalescer[ThreadCaller]):
-    """Lets one of the waiting threads send each shared request."""
+    """Batches the calls of several threads. Each batch is sent by one of the waiting threads."""
 
     _caller_type = ThreadCaller
 
@@ -60,7 +68,8 @@ class ThreadCoalescer(Coalescer[ThreadCaller]):
             with self._lock:
                 is_waiting = caller in group.waiting
                 if is_waiting:
-                    # The requests in flight are slow: send the oldest calls now, despite the limit.
+                    # The requests in flight are taking too long. Send the oldest waiting calls now,
+                    # even if that exceeds the limit on concurrent requests.
                     self._start_request(group)
             if not is_waiting:
                 caller.wait()

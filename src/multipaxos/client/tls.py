@@ -51,7 +51,8 @@ class RenewedContext:
 
     def __init__(self, files: TlsFiles) -> None:
         """Load *files*, or raise ConfigError."""
-        self._files = files.absolute()  # The program may change its directory.
+        # Use absolute paths, since the program may change its working directory before a reload.
+        self._files = files.absolute()
         self._loaded = files.stamp(), context_of(files)
 
     def current(self) -> ssl.SSLContext:

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 WRONG_NAME = (62, 64)
-"""OpenSSL's codes for a certificate that is for other hosts, or for other addresses."""
+"""OpenSSL's error codes for a certificate that does not match the host name or the IP address."""
 
 CERTIFICATE: Mapping[int, str] = {
     9: "its certificate is not valid yet: compare the clocks",

@@ -43,18 +43,20 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     open_socket: Connect = socket.create_connection,
 ) -> "Value":
     """
-    Connect to the servers at *addresses*, and return their replicated value.
+    Connect to the servers at *addresses*, and return a client for their replicated data.
 
-    *addresses* are texts ``host:port`` or Redis URLs, or one text with commas between them; they
-    are tried in this order. *user*, *password* and *database* override a URL's. Instead of
-    addresses, you can give the servers' configuration: a Config, or the path of a ``.toml`` file.
+    Each address is a ``host:port`` string or a Redis URL. Pass several strings, or one
+    comma-separated string. The addresses are tried in the order given. Instead of addresses, you
+    can pass the servers' configuration: a Config, or the path of a ``.toml`` file. *user*,
+    *password* and *database* override the values in a URL.
 
-    Every call ends within *timeout_seconds*. The client ids that appear in the servers' traces
-    begin with *name*. *identities* says which server is expected at each endpoint; any other server
-    there gets no request. *open_socket* may open another kind of connection.
+    Every call ends within *timeout_seconds*. *name* is the prefix of this client's ids in the
+    servers' traces. *identities* says which server is expected at each endpoint; if a different
+    server answers there, it is sent no requests. Pass your own *open_socket* function to use
+    another kind of connection.
 
-    An address ``rediss://host:port`` asks for TLS with all servers, and so does giving any of the
-    TLS files, which are in PEM format. With *tls_ca_file*, the servers' certificates must come from
+    TLS is used with all servers if any address is ``rediss://host:port``, or if any TLS file is
+    given. The files are in PEM format. With *tls_ca_file*, the servers' certificates must come from
     the CA in that file, instead of a CA that the system knows. *tls_certificate_file* and
     *tls_key_file* are for servers that ask clients for a certificate.
 
@@ -88,21 +90,23 @@ def connect_pool(pool: Pool, timeout_seconds: float) -> "Value":
 
 class Value(BaseValue, BlockingMethods):
     """
-    A connection to the replicated data: strings by key, and one value without a key.
+    A blocking client for the replicated data. Create it with :func:`connect`; threads may share it.
 
-    Threads may share it; :func:`connect` makes it. The methods ``get``, ``set``,
-    ``compare_and_set`` and ``stale_get`` have two forms: with a key, and without one. Every read
-    sees all writes, by any client, that were acknowledged before it was called; only
-    :meth:`stale_get` may not.
+    The data consists of keys with string values, plus one extra value that has no key. The methods
+    ``get``, ``set``, ``compare_and_set`` and ``stale_get`` use that extra value if you give no key.
 
-    Until the timeout, each method goes from server to server, and repeats the request with the same
-    id, so that it is done at most once. If there is no result, all but :meth:`execute` raise an
-    :class:`~multipaxos.client.errors.OutcomeError`: RefusedError (it was not done and never will
-    be), CommandError (the command failed) or UnknownOutcomeError (no answer came in time). If it is
-    certain that nothing was sent, they raise NotReachableError.
+    Every read sees all writes, by any client, that were acknowledged before the read began. The
+    only exception is :meth:`stale_get`, which may return older data.
+
+    Each method tries one server after another until it gets an answer or times out. Retries reuse
+    the request id, so the command runs at most once. If there is no result, the method raises an
+    :class:`~multipaxos.client.errors.OutcomeError`: RefusedError (the command did not run and never
+    will), CommandError (it failed) or UnknownOutcomeError (no answer came in time). Only
+    :meth:`execute` returns such outcomes instead of raising them. If it is certain that nothing was
+    sent, the method raises NotReachableError.
 
     If a program makes one request at a time, a successful write settles any earlier write whose
-    outcome was unknown: that write has either taken effect already, or never will.
+    outcome was unknown: the earlier write has either taken effect already, or never will.
     """
 
     _coalescer_type = ThreadCoalescer
@@ -122,16 +126,19 @@ class Value(BaseValue, BlockingMethods):
         self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None
     ) -> "Watch":
         """
-        Return an iterator over all changes from now on: of *key*, or of everything.
+        Return an iterator over the changes to the data from now on.
 
-        With a *prefix*, it yields the changes of all keys that begin with the prefix. With
-        *from_link*, it begins with the changes of that link instead; if no server has them any
-        more, the first change has *missed* set.
+        With *key*, it yields only the changes to that key. With *prefix*, it yields the changes to
+        all keys that begin with the prefix. With neither, it yields every change.
+
+        *from_link* is the number of an entry in the cluster's replicated log. If it is given, the
+        watch starts with that entry's changes. If no server has them any more, the first change
+        that is yielded has its *missed* attribute set. Without *from_link*, this call first asks
+        for the current log position, so it raises an error during an outage.
 
         If a server fails, the watch continues at another server, or waits until one is reachable.
-        To end the loop, close the watch from any thread. It raises OtherServerError if all servers
-        now hold another cluster's data. Without *from_link*, this call first reads the newest
-        link's number, so it raises an error during an outage.
+        The iterator raises OtherServerError if all servers now hold another cluster's data. To end
+        the iteration, close the watch from any thread.
 
         >>> with value.watch() as changes:
         ...     value.set("hello")
@@ -184,15 +191,15 @@ class BaseWatch(Iterator[Change], ABC):
 
 class Watch(BaseWatch):
     """
-    The changes of a watch, each once and in order.
+    An iterator over the changes to the watched keys. It yields each change once, in order.
 
-    One thread iterates; any thread may close it.
+    Only one thread may iterate over it, but any thread may close it.
     """
 
     def __init__(
         self, lanes: Pool, *, link: int, key: Text | None, prefix: Text | None = None
     ) -> None:
-        """Start after *link*. Programs call :meth:`Value.watch` instead of this."""
+        """Start after log entry number *link*. Applications should use :meth:`Value.watch`."""
         self._seconds = lanes.seconds
         self._subscription = Subscription(lanes, link, key, prefix)
 

@@ -43,17 +43,20 @@ from multipaxos.machines.state_machine import Failure
 SUBSCRIBE_SECONDS_MAX = 2.0
 """The time that a server gets to start a watch, before the client tries the next server."""
 SILENCE_SECONDS_MAX = 3.0
-"""The silence after which the source counts as dead. It should send a heartbeat each second."""
+"""Seconds of silence after which the source counts as dead. Heartbeats are due every second."""
 BEHIND_SECONDS_MAX = 3.0
-"""How long the source may lag behind another server before the watch leaves it as cut off."""
+"""
+How long the source may lag behind another server. After that, the watch assumes that the source is
+cut off from the cluster, and switches servers.
+"""
 SCOUT_SECONDS = 2.0
 """The interval at which an idle watch asks another server whether it is ahead of the source."""
 SCOUT_SECONDS_MAX = 0.5
 """The timeout for asking another server whether it is ahead. The watch is held up meanwhile."""
 GAP_SECONDS_MAX = 3.0
 """
-How long a watch waits for an unreachable server, if the others have discarded changes that it
-needs. After that, the watch reports that changes were missed.
+How long a watch waits for an unreachable server when the reachable servers have discarded changes
+that the watch needs. After that, the watch reports that changes were missed.
 """
 
 UNANSWERED = (NoReplyError, NotReachableError, ProtocolError)
@@ -62,11 +65,13 @@ UNANSWERED = (NoReplyError, NotReachableError, ProtocolError)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
     """
-    A change: *key* now has *value*, or None if it was deleted.
+    A change: *key* now has *value*. The value is None if the key was deleted.
 
-    *link* and *index* are its position in the chain, and only grow. *key* is None for the value
-    that has no key. It is also None if the cluster runs your own state machine; *value* is then the
-    whole state, in JSON's types.
+    *link* and *index* give the change's position in the chain. Later changes have higher positions.
+
+    *key* is None for a change of the store's one keyless value, which a GET without a key reads.
+    *key* is also None if the cluster runs your own state machine; *value* is then the whole state,
+    in JSON's types.
 
     *missed* is true if changes were skipped, because no server has them all any more. Then *value*
     is the key's current value, or None if more than one key is watched.
@@ -108,8 +113,8 @@ class Position(NamedTuple):
 
     setbacks: int
     """
-    How often link numbers had gone backwards before this change, as they can after a restore; see
-    :class:`Progress`.
+    The number of times that link numbers had gone backwards before this change. That can happen
+    when the cluster is restored from a backup; see :class:`Progress`.
     """
     link: int
     place: int
@@ -123,16 +128,18 @@ async def newest_link(
     execute: Callable[[Words], Awaitable[Outcome]],
 ) -> int:
     """
-    Return a link such that every change requested from now on comes after it.
+    Return a link number such that every change requested from now on is in a later link.
 
-    This sends a read, and returns the link at which it was answered. Other changes in that same
-    link were requested before the read was answered, so a watch may skip them. Raises whatever
-    *execute* raises.
+    This sends a read, which the cluster orders into a link, and returns that link's number. Any
+    changes in the same link were requested before the read was answered, so a watch may skip them.
+    Raises whatever *execute* raises.
     """
-    # Also learn the chain's name, because a link number is only meaningful within its chain.
+    # A link number only has a meaning within one chain. So have the client find out which chain
+    # the servers are on.
     servers.learn_chain_soon()
-    # Any read will do. Without a *key*, several are tried: a GET without a key is refused by a
-    # cluster that stores only keys, and a user may be allowed to read only the prefix.
+    # Any read will do. If *key* is None, try several reads, because each may be refused: a cluster
+    # that stores only keys refuses a GET without a key, and the user's permissions may be limited
+    # to the keys that begin with *prefix*.
     of_all: list[Words] = [*([("EXISTS", prefix)] if prefix else []), ("GET",), ("DBSIZE",)]
     for command in of_all if key is None else [("GET", key)]:
         outcome = await execute(command)
@@ -142,14 +149,18 @@ async def newest_link(
             if key is not None:
                 raise
     # No read has worked, which is possible with a user's own state machine. A change that is
-    # requested from now on will be in the link in progress or a later one. So return the link
-    # before that: a watch starts after the returned link. Its first changes may then be older than
-    # this call.
+    # requested from now on will be in the link in progress or a later one. A watch starts after the
+    # returned link, so return the link before the one in progress. The watch may then begin with
+    # changes that are older than this call.
     return max(0, servers.progress.link - 1)
 
 
 def link_before(from_link: int) -> int:
-    """Return the link before *from_link*, after which a watch starts. Raises BadArgumentError."""
+    """
+    Return the link before *from_link*. A watch that starts after that link includes *from_link*.
+
+    Raises BadArgumentError if *from_link* is not a valid link number.
+    """
     if type(from_link) is not int or not 0 <= from_link < 2**63:
         raise BadArgumentError(f"from_link must be the number of a link, not {from_link!r}")
     return max(0, from_link - 1)
@@ -162,10 +173,10 @@ class Watching:
         self, session: ClientSession, scout: ClientSession, target: Target, position: Position
     ) -> None:
         """
-        Start after *position*, without a connection.
+        Set up a watch for the changes after *position*. It does not connect yet.
 
-        *session* receives the changes. *scout* is a second session, which asks the other servers
-        how far they are.
+        *session* receives the changes. *scout* is a second session, used to ask the other servers
+        which link they have reached.
         """
         self.position = position
         """All changes up to here have been reported."""
@@ -197,10 +208,10 @@ class Watching:
 
     async def next_change(self, until: float = inf) -> Change | None:
         """
-        Return the next change, or None at the time *until*.
+        Return the next change, or None if there is none by the time *until*.
 
-        Raises ClosedError once it is closed, and OtherServerError if every endpoint has an
-        unexpected server or another chain.
+        Raises ClosedError once the watch is closed. Raises OtherServerError if every endpoint leads
+        to an unexpected server, or to a server with a different chain.
         """
         self._until = until
         while self._has_time():
@@ -295,8 +306,9 @@ class Watching:
             self._scouted = servers.after(self._scouted)
         try:
             with suppress(ClientError):
-                # The reply to MULTIPAXOS HELLO updates the progress that all sessions of this
-                # client share.
+                # Connecting is enough: the server's reply in the handshake (MULTIPAXOS HELLO) says
+                # which link it has reached. That is recorded in the progress object that all
+                # sessions of this client share.
                 await self._scout.attend(self._scouted, deadline=self._deadline(SCOUT_SECONDS_MAX))
         finally:
             self._scout.shell.disconnect()
@@ -380,7 +392,11 @@ class Watching:
         return False if str(reply).startswith("GAP ") else None
 
     def _note_stranger(self, server: Endpoint, reason: str) -> None:
-        """Record that *server* is the wrong one. Raises OtherServerError if all servers are."""
+        """
+        Record that the endpoint *server* leads to an unexpected server or chain.
+
+        Raises OtherServerError once that is true of every endpoint.
+        """
         self._strangers[server] = reason
         if all(each in self._strangers for each in self._session.servers.endpoints):
             reasons, self._strangers = self._strangers.values(), {}
@@ -388,11 +404,13 @@ class Watching:
 
     async def _skip(self) -> Change | None:
         """
-        Skip the missed changes: return the connected server's current value as a *missed* change.
+        Skip the missed changes: return the current value in a Change that has *missed* set.
 
-        Return None if the server does not answer, or is not ahead of the watch. The value comes
-        from the server's local state, which includes only whole links. An ordinary read would not
-        do: it may be placed before other changes in its own link, and the watch would lose those.
+        Return None if the connected server does not answer, or is not ahead of the watch.
+
+        The value is read from the server's local state, which never reflects just part of a link.
+        An ordinary read would not do, because it goes through the log: changes could follow it in
+        the same link, and the watch would lose them.
         """
         read = await self._read()
         link = await self._newest_link() if read is None else read.link

@@ -25,7 +25,10 @@ decoding binary data would be slow.
 """
 
 ARGUMENT_BYTES_MAX = 64 * 1024 * 1024
-"""No server accepts a longer argument. A cluster may have a lower limit, and then says so."""
+"""
+The largest argument size, in bytes, that any server accepts. A cluster may have a lower limit,
+which it enforces with an error reply.
+"""
 
 WORDS_OF_OLDER_SERVERS = {
     Code.BUSY: "REFUSED busy",
@@ -64,10 +67,11 @@ class Request:
 
 def pack(*arguments: str | bytes | int) -> bytes:
     """Return a command encoded in RESP."""
-    # The type hint of pack_command declares one argument, but it takes any number.
+    # Typed as Any, because the type hint of pack_command allows a tuple of only one item, whereas
+    # the function accepts any number.
     pack_command: Any = hiredis.pack_command
-    # Pass only bytes to hiredis. To format a number it would call repr, which runs signal handlers,
-    # and it crashes if one of them raises.
+    # Pass only bytes to hiredis. To format a number, hiredis would call repr, which can run signal
+    # handlers. If a handler raises an exception there, hiredis crashes.
     words = [
         w.encode(errors="surrogateescape")
         if isinstance(w, str)
@@ -118,10 +122,11 @@ def given(value: Any, *, is_in_bytes: bool) -> Any:
 
 def outcome_of(reply: Any, *, is_in_bytes: bool = False) -> Outcome:
     """
-    Return the outcome in the *reply* to a proposal.
+    Return the outcome that *reply* reports. *reply* answers a ``MULTIPAXOS PROPOSE`` command.
 
-    A malformed command was not proposed, so it is Refused, with its error as the reason. Raises
-    ProtocolError if the reply holds no outcome.
+    If the server rejected the command as malformed, it never proposed it for the log. The outcome
+    is then Refused, with the server's error as the reason. Raises ProtocolError if the reply holds
+    no outcome.
     """
     match reply:
         case [int(link), bytes(result)]:

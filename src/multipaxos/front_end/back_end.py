@@ -74,11 +74,13 @@ class BackEnd(Protocol):
         self, request: Command, outcome: Chosen
     ) -> Generator[bytes, None, Chosen] | None:
         """
-        Return a generator that gives each PUBLISH in *request* its number of subscribers.
+        Return a generator that fills in the number of receivers for each PUBLISH in *request*.
 
-        The state machine does not know the subscribers, so its result for a PUBLISH is always 0.
-        The generator returns the corrected *outcome*. It yields empty bytes wherever it may be
-        paused for other work. Return None if there is nothing to correct.
+        *outcome* holds the state machine's result for *request*. The state machine does not know
+        the subscribers, so its result for a PUBLISH is always 0. The generator returns *outcome*
+        with the correct numbers. It yields empty bytes wherever it may be paused for other work.
+
+        Return None instead of a generator if there is nothing to correct.
         """
 
 
@@ -86,8 +88,8 @@ class Session(ABC):
     """
     The back end's handler for one connection.
 
-    It is the first to get each action (a parsed request) of the client, and passes most actions on
-    to the connection's dispatcher.
+    Each request of the client is parsed into an *action*, which goes to the session first. The
+    session serves some actions itself, and passes the rest on to the connection's dispatcher.
     """
 
     @property
@@ -124,10 +126,12 @@ class Session(ABC):
         """
         Find out whether a key was written since its WATCH, and give *on_outcome* the answer.
 
-        *watched* maps each key to the number of the newest link at the time of its WATCH. The
-        outcome has a link and a result. The result is true if any of the keys was written after its
-        WATCH, in that link or an earlier one. If the answer has to wait, return a function that
-        cancels the check.
+        *watched* maps each key to the number of the newest log entry at the time of its WATCH.
+
+        In the answer, ``result`` is true if any of the keys was written, and ``link`` is the number
+        of the last log entry that the check covers.
+
+        If the answer is not available at once, return a function that cancels the check.
         """
 
     @abstractmethod

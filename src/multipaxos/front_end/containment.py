@@ -1,4 +1,4 @@
-"""Limits the damage of a bug: an exception while a client is served fails only that request."""
+"""Limits the damage of a bug: if serving a request raises an exception, only that request fails."""
 
 from multipaxos.machines import internal_errors
 from multipaxos.machines.state_machine import Failure

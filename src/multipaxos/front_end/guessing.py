@@ -1,10 +1,12 @@
 """
 Slows down clients that guess passwords, without locking anybody out.
 
-Delaying only the replies to wrong passwords would achieve little, because a guesser could tell from
-the delay that its guess was wrong, and need not wait for the reply. So if a host keeps sending
-wrong passwords, its right passwords are delayed too, unless their user has logged in from that host
-before. The passwords for one user are checked one at a time, so a guesser gains nothing from more
+Delaying only the replies to wrong passwords would achieve little. A guesser could tell from the
+delay that its guess was wrong, and would not need to wait for the reply. So if a host keeps sending
+wrong passwords, the replies to its correct passwords are delayed too. The exception is the correct
+password of a user who has logged in from that host before.
+
+The passwords for one user are checked one at a time, so a guesser gains nothing from opening more
 connections.
 """
 
@@ -22,22 +24,25 @@ FREE_MISTAKES = 5
 """The number of wrong passwords from one host that are refused without a delay."""
 DELAY_SECONDS = 0.5
 """
-How long the reply to a password is delayed once its host has used up FREE_MISTAKES. The delay is
-short, so that even a client with a short timeout can still log in.
+How long the reply to a login attempt is delayed once the client's host has sent FREE_MISTAKES wrong
+passwords. The delay is short, so that even a client with a short timeout can still log in.
 """
 FORGET_SECONDS = 60.0
 """A host's wrong passwords are forgotten this long after the last one."""
 QUIET_SECONDS = 10.0
 """The minimum time between two lines of the log about wrong passwords."""
 HOSTS_MAX = 4096
-"""The size limit of two tables: the hosts that sent wrong passwords, and the successful logins."""
+"""
+The maximum number of entries in each of two tables: that of the hosts that sent wrong passwords,
+and that of the successful logins.
+"""
 
 
 class Guessing:
-    """Decides which replies to passwords must be delayed."""
+    """Decides which login attempts get a delayed reply."""
 
     def __init__(self, seconds: Callable[[], float]) -> None:
-        """Measure time by calling *seconds*."""
+        """Begin without history. *seconds* is a function that returns the current time."""
         self._seconds = seconds
         self._mistakes: OrderedDict[str, tuple[int, float]] = OrderedDict()
         """For each host, the number of its wrong passwords and the time of the last one."""
@@ -45,7 +50,7 @@ class Guessing:
         """The pairs of a host and a user who has logged in from there, oldest first."""
 
     def must_wait(self, host: str, user: str, *, is_right: bool) -> bool:
-        """Count the password that *host* offers for *user*; tell whether to delay the reply."""
+        """Tell whether to delay the reply to a login attempt, and count the attempt if it fails."""
         count, last_at = self._mistakes.get(host, (0, 0.0))
         if self._seconds() - last_at >= FORGET_SECONDS:
             count = 0
@@ -66,18 +71,20 @@ class RefusalLog:
     """Logs wrong passwords at a bounded rate."""
 
     def __init__(self, clock: Scheduler, alert: Callable[..., None]) -> None:
-        """Write the lines by calling *alert*."""
+        """Begin with nothing to report. *alert* is the function that writes a line to the log."""
         self.is_quiet = False
         """Whether a line was logged so recently that the next one must wait."""
         self._clock, self._alert, self._quiet = clock, alert, Timeout()
         self._count = 0
-        """The number of wrong passwords since the last line."""
+        """The number of wrong passwords that have not been reported in the log yet."""
         self._last: tuple[str | None, str] = None, ""
         """The user and the address of the newest wrong password."""
 
     def note(self, user: str | None, address: str) -> None:
         """
-        Log a wrong password from *address*. If a line was just logged, count it for the next.
+        Log that a wrong password came from *address*.
+
+        If a line was logged recently, only count the password: the next log line will include it.
 
         Pass *user* only if a user of that name exists: any other name may be a password that was
         typed into the wrong field.
@@ -87,7 +94,7 @@ class RefusalLog:
             self._log()
 
     def close(self) -> None:
-        """Cancel the timer for the next line."""
+        """Cancel the timer that would write the next line to the log."""
         self._quiet.cancel()
 
     def _log(self) -> None:
@@ -102,7 +109,9 @@ class RefusalLog:
 
 def host_of(address: str) -> str:
     """
-    Return the host of a client's *address*. With IPv6, one host may have a whole /64.
+    Return the host of a client's *address*.
+
+    An IPv6 address is reduced to its /64 prefix, because one host may own that whole network.
 
     >>> [host_of(each) for each in ("10.0.0.5:1", "[::ffff:10.0.0.5]:1", "[2001:db8::7:8]:1")]
     ['10.0.0.5', '10.0.0.5', '2001:db8::']

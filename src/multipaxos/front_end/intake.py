@@ -1,8 +1,8 @@
 """
-Reads the requests of one connection, and turns each into an action.
+Reads a connection's requests, and turns each into an *action*: an object that says what to do.
 
-An *action* is an object that says what the connection must do for a request: see
-:mod:`~multipaxos.front_end.commands.actions`. The *caller* is the state of the client's connection.
+The actions are defined in :mod:`~multipaxos.front_end.commands.actions`. The name ``caller`` stands
+for the state of the client's connection.
 """
 
 from collections import deque
@@ -46,12 +46,12 @@ commands only once the script has run.
 
 
 class Intake(RequestReader):
-    """Turns a client's requests into actions, and finds those that can be submitted together."""
+    """Turns a client's requests into actions, and groups commands for submission to the cluster."""
 
     def __init__(
         self, rules: CommandRules, caller: ConnectionState, statistics: Statistics
     ) -> None:
-        """Start with an empty buffer, for this *caller*."""
+        """Start with an empty buffer. *caller* is the initial state of the client's connection."""
         super().__init__()
         self.ahead: deque[Action] = deque()
         """The actions that were read already, but have yet to be performed."""
@@ -67,12 +67,20 @@ class Intake(RequestReader):
         self.become(self.caller)
 
     def become(self, caller: ConnectionState) -> None:
-        """Replace the connection's state by *caller*. ``ahead`` must be empty at this point."""
+        """
+        Make *caller* the new state of the connection.
+
+        Call this only while ``self.ahead``, the queue of actions that were read ahead, is empty.
+        """
         self.caller = caller
         self.limits = self.rules.limits if caller.is_trusted else LIMITS_OF_STRANGERS
 
     def next_action(self) -> Action | None:
-        """Return the next action; None if its request is incomplete, and Quit if malformed."""
+        """
+        Return the action for the next request, or None if that request has not fully arrived.
+
+        Malformed input results in a Quit action, which closes the connection.
+        """
         if self.ahead:
             return self.ahead.popleft()
         action: Action
@@ -85,8 +93,9 @@ class Intake(RequestReader):
             self.last_name, action = "", Quit(reply=resp.error(f"ERR {error}"))
         else:
             if not request:
-                # The reader has paused within a very long request. An empty reply sends nothing,
-                # but lets the connection pause too, so that other clients are served.
+                # None means that more input is needed. An empty list means that the reader has
+                # paused in a very long request. In that case return an empty reply: nothing is
+                # sent, but the connection gets a chance to pause so that other clients are served.
                 return None if request is None else b""
             if len(request) > LONG_WORDS or sum(map(len, request)) > LONG_CHARACTERS:
                 self.last_name = self._name_in(request)
@@ -103,9 +112,9 @@ class Intake(RequestReader):
         """
         Return *first* and the following commands that can be submitted with it as one pipeline.
 
-        At most *count_max* commands are returned. Two kinds of command are always submitted alone:
-        one for which the client has chosen a request id, and a read that scans all keys, which
-        would delay the others.
+        At most *count_max* commands are returned. A command is always submitted alone if the client
+        has chosen a request id for it. A read that scans all keys is submitted alone as well,
+        because it would delay the other commands.
         """
         gathered = [first]
         if first.command[0] in WALKING or len(first.command) > LONG_WORDS:
@@ -126,9 +135,10 @@ class Intake(RequestReader):
 
     def gather_scripts(self, first: Evaluate) -> list[Evaluate]:
         """
-        Return *first* and the calls of scripts that follow it in the pipeline.
+        Return *first* and the script calls that directly follow it, to be submitted as a group.
 
-        If a group of scripts has failed and was put back, its scripts are returned one at a time.
+        If ``self.ahead`` holds actions, return only *first*. As a result, when a failed group is
+        put back into ``self.ahead``, its scripts are retried one at a time.
         """
         gathered, bytes_left = [first], PIPELINE_CHARACTERS_MAX - first.size
         if self.ahead or not isinstance(first.step, ScriptCall):
@@ -150,10 +160,10 @@ class Intake(RequestReader):
 
     def count(self, action: Action) -> None:
         """
-        Add the newest command, whose action is *action*, to the statistics.
+        Count the most recent command in the statistics. *action* is the action for that command.
 
-        If the action is an error reply, count that error too. Valid scripts and commands of the
-        state machine are not counted here, but later, when their result arrives.
+        If the action is an error reply, count that error too. Valid commands that are passed on for
+        execution, such as GET, SET or EVAL, are not counted here but when their result arrives.
         """
         name, reply = self.last_name, action
         if isinstance(action, Become):
@@ -190,8 +200,8 @@ def interpret_long(
     """
     Return the action for a long *request*. This may run in any thread.
 
-    The size and the keys of a command for *machine* are computed here too, to spare the event loop
-    that work.
+    If the request is a command that the state *machine* will execute, also compute the command's
+    size and find its keys, so that the event loop does not have to.
     """
     action = _action_of(request, caller, rules)
     if isinstance(action, Propose):

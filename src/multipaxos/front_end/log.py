@@ -10,8 +10,8 @@ PERIOD_SECONDS = 60
 """How often a throttled log sums up the repeats of an alert."""
 SUBJECTS_MAX = 20
 """
-The most subjects that a throttled log reports separately in one period. The alerts on all further
-subjects are summed up in one line.
+The maximum number of distinct subjects that a ThrottledLog reports separately in one period. A
+subject is what an alert is about, such as a user. Alerts on any further subjects share one line.
 """
 
 
@@ -27,7 +27,7 @@ class Log(Protocol):
 
 @dataclass(slots=True)
 class _Repeats:
-    """The number of suppressed alerts on one subject, and the text and fields of the last one."""
+    """How often an alert was repeated without being logged, and its latest text and fields."""
 
     count: int
     text: str
@@ -38,23 +38,27 @@ class ThrottledLog:
     """
     Logs one kind of alert at a bounded rate, however often clients cause it.
 
-    Each alert has a *subject*, such as a user and a command. The first alert on a subject is logged
-    at once. Its repeats are summed up once in each period, so a frequent subject does not hide a
-    rare one.
+    Each alert has a *subject*, which says what it is about, such as a user and a command. The first
+    alert on a subject is logged at once. Repeats are counted, and reported once every
+    PERIOD_SECONDS. Each subject has its own count, so a frequent one cannot hide a rare one.
     """
 
     def __init__(self, event: str, log: Log, clock: Scheduler) -> None:
-        """Write alerts with this *event* to *log*."""
+        """Prepare to write alerts to *log*. *event* is the event name that they all get."""
         self._event, self._log, self._clock = event, log, clock
         self._repeats: dict[Hashable, _Repeats] = {}
         """
-        The alerts of this period, by subject. The key None stands for all subjects beyond
-        SUBJECTS_MAX.
+        Maps each subject (what an alert is about) to its repeats in the current period. Once there
+        are SUBJECTS_MAX subjects, the alerts on any new ones are counted under the key None.
         """
         self._period = Timeout()
 
     def alert(self, subject: Hashable, text: str, **fields: object) -> None:
-        """Log *text* now, or count it for the end of the period."""
+        """
+        Log *text* at once, or count it for the summary that is logged when the current period ends.
+
+        It is only counted if *subject* was reported recently, or if there are too many subjects.
+        """
         if not self._repeats:
             self._period.set(self._clock, PERIOD_SECONDS, self._end_period)
         if subject not in self._repeats and len(self._repeats) < SUBJECTS_MAX:

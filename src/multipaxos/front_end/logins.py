@@ -9,25 +9,25 @@ from multipaxos.front_end.rights import ALL_RIGHTS, NO_RIGHTS, Rights
 
 Proof: TypeAlias = tuple[str, str]
 """
-How a user has logged in: the method, such as a password, and the password hash or certificate name
-that matched.
+A pair that says how a user has logged in. The first item is the method, such as a password. The
+second is the password hash or the certificate name that matched.
 """
 NO_PROOF: Proof = "none", ""
-"""The proof of a client that needed none, because the server has no password."""
+"""The value of ``Login.proof`` when a client need not authenticate: the server has no password."""
 
 
 @dataclass(slots=True, eq=False)
 class Login:
-    """The state that is shared by all connections that logged in as one user in the same way."""
+    """The state shared by all connections that logged in as the same user with one credential."""
 
     user: str
     rights: Rights
-    """The user's present rights. They are updated when the users' file changes."""
+    """The user's current rights. They are updated when the file that defines the users changes."""
     proof: Proof = field(default=NO_PROOF, repr=False)
     is_revoked: bool = False
     """
-    Whether the user has lost this password or a right since logging in, so that the connections
-    must close.
+    Whether this login is no longer valid, for example because its password was removed or the user
+    has lost a right. If so, the connections that use this login must close.
     """
 
 
@@ -39,10 +39,10 @@ ANYBODY = Login(DEFAULT_USER, ALL_RIGHTS)
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """A password that a client at *address* has sent for *user*, and that waits to be checked."""
+    """A login attempt that is waiting for its password to be checked."""
 
     user: str
     password: bytes = field(repr=False)
     address: str
     on_verdict: Callable[[Login | None], None]
-    """The callback for the result of the check. It gets the login, or None if there is none."""
+    """Called with the result of the password check: a Login on success, or None on failure."""

@@ -13,7 +13,7 @@ from multipaxos.loop.reactor import Scheduler
 from multipaxos.machines.internal_errors import OUR_BUG
 
 LIMIT, UNKNOWN = "limit", "unknown"
-"""The reasons by which refusals are counted."""
+"""The two categories in which refused commands are counted: over a limit, and unknown."""
 UNKNOWN_IN_SCRIPT = "ERR Unknown Redis command called from script"
 """The beginning of the error that a script gets for an unknown command."""
 PROBE = "CLIENT|MAINT_NOTIFICATIONS"
@@ -34,14 +34,15 @@ _OF_LIMITS = re.compile(
     r"|Protocol error: (?:too big|invalid \w*bulk length))"
 )
 """
-Matches the errors that report an exceeded limit. Some of them begin with ERR instead of REFUSED,
-because the state machine produces them, and its results must stay the same in all releases.
+Matches the errors that report an exceeded limit. Some of them begin with ERR instead of REFUSED.
+Those cannot be reworded: they are results of the replicated state machine, which must give the same
+results in all releases.
 """
 _NUMBER = re.compile("[0-9]+")
 
 
 class Refusals:
-    """The refusals at one server or one proxy."""
+    """Counts and logs the commands that one server or one proxy has refused."""
 
     def __init__(self, log: Log, clock: Scheduler) -> None:
         """Log to *log*, at a bounded rate."""
@@ -55,7 +56,8 @@ class Refusals:
         *name* is the name of the command that got the error.
         """
         if unknown := _UNKNOWN.match(error):
-            # The rest of this error quotes arguments, which the log must not show.
+            # Log only the command's name. The error also quotes the command's arguments, which the
+            # log must not show.
             word = unknown["name"][:NAME_CHARACTERS].upper()
             name = f"{name}|{word}" if unknown["sub"] else word
             if name == PROBE:

@@ -29,13 +29,16 @@ from multipaxos.trace import printable
 
 EVERY_KEY = ""
 """
-The empty prefix, which matches all keys. It is also the key that the register state machine uses
-when a command names no key.
+The empty prefix, which matches all keys. The empty string is also the default key of the *register*
+state machine (an alternative to the Redis-like one), which uses it when a command names no key.
 """
 SHOWN_CHARACTERS_MAX = 128
 
 _PLAIN = frozenset((name, one.plain_words) for name, one in COMMANDS.items() if one.plain_words)
-"""The name and the number of words of each command whose only key directly follows its name."""
+"""
+The simplest command forms, as pairs of a name and a word count, such as ``("GET", 2)``. In these
+forms, the only key directly follows the command's name.
+"""
 _PLAIN_READS = frozenset(shape for shape in _PLAIN if COMMANDS[shape[0]].reads)
 _name, _first_argument = itemgetter(0), itemgetter(1)
 _LITERAL = re.compile(r"(?:\\.|[^*?\[\\])*", re.DOTALL)
@@ -52,10 +55,10 @@ LIMITING: Mapping[str, Callable[[str], str]] = {
     "channel": str,
 }
 """
-The arguments that confine a command without keys, such as KEYS, to a prefix.
+The arguments that restrict a command such as KEYS, which names no key, to a key prefix.
 
-Each key of this table is an argument's name in a usage line. Its value is the function that
-extracts the prefix from such an argument.
+The table maps the argument's name, as written in the command's syntax, to the function that
+extracts the prefix from the argument's value.
 """
 
 
@@ -88,7 +91,11 @@ class Rights:
         return cls(name, (*write, *map(text_from, user.read)), write, user.admin, user.databases)
 
     def refusal(self, command: Command, machine: StateMachine) -> str | None:
-        """Check a *command* of *machine*, or each command and condition in a pipeline."""
+        """
+        Return a NOPERM error if the user may not run *command*, or else None.
+
+        If *command* is a pipeline or a transaction, all its commands and conditions are checked.
+        """
         commands = _parts_of(command, machine)
         shapes = {*zip(map(_name, commands), map(len, commands), strict=True)}
         if machine.is_built_in and shapes <= _PLAIN and 0 in self.databases:
@@ -100,7 +107,11 @@ class Rights:
         return next(filter(None, map(self._refusal_of_one, commands, repeat(machine))), None)
 
     def narrowed(self, command: Command, machine: StateMachine) -> Command:
-        """Return *command*, with FLUSHDB in place of FLUSHALL if the user has only one database."""
+        """
+        Return *command*, with FLUSHDB in place of FLUSHALL if the user has only one database.
+
+        This lets such a user send FLUSHALL without needing the right to use the other databases.
+        """
         if FLUSHALL not in command or len(self.databases) != 1 or not machine.is_built_in:
             return command
         if command[0] in pipelines.NAMES:
@@ -109,12 +120,17 @@ class Rights:
         return ("FLUSHDB", *command[1:]) if is_own else command
 
     def refusal_of_databases(self, databases: Iterable[int]) -> str | None:
-        """Check any use of these *databases*."""
+        """Return a NOPERM error unless the user may use all of *databases*."""
         lacking = (one for one in databases if one not in self.databases)
         return next((self._lacks(f"use database {one}") for one in lacking), None)
 
     def refusal_of_names(self, names: Iterable[str], *, reads: bool) -> str | None:
-        """Check a read or a write of *names*, which are keys with their database's prefix."""
+        """
+        Return a NOPERM error unless the user may access all keys in *names*.
+
+        Each name identifies both a database and a key in it. If *reads* is true, the right to read
+        is checked; otherwise the right to write.
+        """
         for database, key in map(split_name, names):
             if fault := self.refusal_of_databases([database]) or self.refusal_of_keys(
                 [key], reads=reads
@@ -123,7 +139,12 @@ class Rights:
         return None
 
     def refusal_of_keys(self, keys: Iterable[str], *, reads: bool) -> str | None:
-        """Check a read or a write of *keys* or channels, whatever their database."""
+        """
+        Return a NOPERM error unless the user may access all of *keys*, which may also be channels.
+
+        If *reads* is true, the right to read is checked; otherwise the right to write. The right to
+        use a database is not checked here.
+        """
         for key in keys:
             if not key.startswith(self.read if reads else self.write):
                 what = f"the key {_shown(key)}" if key else "all keys"
@@ -190,10 +211,10 @@ ADMIN = Rights("an administrator", admin=True)
 
 def _parts_of(command: Command, machine: StateMachine) -> tuple[Command, ...]:
     """
-    Return all commands whose rights must be checked for *command*.
+    Return the commands that the user needs the rights for in order to run *command*.
 
-    For a pipeline or a transaction, these are its commands and the reads that its conditions make.
-    Otherwise it is just *command*.
+    An ordinary command is returned by itself. For a pipeline or a transaction, the result has the
+    commands in it. It also has the read commands that check its conditions, such as those of WATCH.
     """
     if command[0] not in pipelines.NAMES or command[0] in machine.forms:
         return (command,)
@@ -202,7 +223,11 @@ def _parts_of(command: Command, machine: StateMachine) -> tuple[Command, ...]:
 
 
 def _prefix_of(command: Command, declared: Declaration) -> str:
-    """Return the prefix of keys to which an argument limits *command*, or else EVERY_KEY."""
+    """
+    Return the key prefix to which *command* is restricted, such as ``a`` for ``KEYS a*``.
+
+    If no argument restricts the command, return the empty prefix, EVERY_KEY.
+    """
     syntax = declared.syntax
     names = dict(enumerate(syntax.needed))
     names |= {len(syntax.needed) + one.place: "".join(one.names) for one in syntax.options.values()}

@@ -1,4 +1,4 @@
-"""Whether a back end is a master or a replica, in the terms of Redis' replication."""
+"""Whether a server or a proxy presents itself to Redis clients as a master or as a replica."""
 
 from dataclasses import dataclass
 
@@ -15,7 +15,7 @@ class Role:
     reported as the replication offset.
     """
     master: Address | None = None
-    """The client address of the master; None if no other server is master."""
+    """The address at which the master accepts clients, or None if no other server is master."""
     is_followed: bool = False
     """
     Whether the server at ``master`` still holds its lease (its time-limited right to lead), as far

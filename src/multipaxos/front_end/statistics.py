@@ -30,14 +30,14 @@ from multipaxos.machines.state_machine import Command, Failure
 
 ERROR_CODES = 128
 """
-The maximum number of error codes that are counted separately. A limit is needed because scripts can
-invent codes. As in Redis, the codes that occur first keep their own counters.
+The maximum number of different error codes that get a counter of their own. A limit is needed
+because scripts can invent codes. As in Redis, the counters go to the codes that are seen first.
 """
 
 _REJECTING = ("ERR wrong number", "ERR unknown", "NOAUTH", "NOPERM", "REFUSED")
 """
-The prefixes of the errors that Redis gives before it runs a command. They count as rejected calls,
-not as failed ones.
+The prefixes of the errors that Redis gives before it runs a command. A command that gets one of
+these errors is counted as rejected, not as failed.
 """
 _CODE = re.compile("[A-Z_]{1,32}(?![^ :])")
 _SUBCOMMANDS = {
@@ -45,7 +45,10 @@ _SUBCOMMANDS = {
     for name, declared in COMMANDS.items()
     if name in ("MEMORY", "OBJECT", "XGROUP", "XINFO")
 }
-"""The commands of the state machine that Redis counts by their subcommands."""
+"""
+Maps commands such as XINFO to the names of their subcommands. As in Redis, each of these
+subcommands is counted separately.
+"""
 _name_of = itemgetter(0)
 
 
@@ -56,7 +59,7 @@ class CommandCounts:
     calls: int = 0
     seconds: float = 0.0
     rejected: int = 0
-    """How often it was refused before it could run. These do not count as calls."""
+    """How often the command was refused before it could run. This is not included in ``calls``."""
     failed: int = 0
     """How many of the calls have got an error."""
 
@@ -86,7 +89,7 @@ class Statistics:
         return sum(counts.calls for counts in self.commands.values())
 
     def add_calls(self, commands: Sequence[Command], seconds: float) -> None:
-        """Count *commands* that have been answered together, after *seconds*."""
+        """Count *commands*, which were answered together. *seconds* is the time that each took."""
         names = [*map(_name_of, commands)]
         if not _SUBCOMMANDS.keys().isdisjoint(names):
             names = [*map(name_in, commands)]
@@ -98,7 +101,7 @@ class Statistics:
     def add_request(
         self, caller: ConnectionState, request: Command, outcome: Outcome, seconds: float
     ) -> None:
-        """Count the commands in *request*, their errors, and whether it was slow."""
+        """Count the commands in *request* and their errors. Add a slow request to SLOWLOG."""
         commands = commands_of(request)
         if request[0] in (PIPELINE, READS) and len(commands) > 1 and must_divide(outcome):
             return  # Its commands are sent again in smaller groups, and counted then.
@@ -107,8 +110,8 @@ class Statistics:
             result if request[0] in NAMES and type(result) is tuple else (result,) * len(commands)
         )
         if Failure in map(type, results):
-            # If our client library batches commands and one of them cannot run in the batch, the
-            # library sends it again by itself. It is counted only then.
+            # Skip the commands that could not run as part of a batch. Our client library sends each
+            # of them again by itself, and they are counted then.
             pairs = [*zip(commands, results, strict=False)]
             commands = tuple(one for one, own in pairs if one != LEFT_OUT and own != ALONE)
             for command, own in pairs:
@@ -126,7 +129,11 @@ class Statistics:
         replies: Sequence[resp.Reply],
         seconds: float,
     ) -> None:
-        """Count scripts that have run together, and any other commands of their transaction."""
+        """
+        Count *actions*, which have run together, and the errors among their *replies*.
+
+        The actions are scripts and, in a transaction, possibly ordinary commands as well.
+        """
         for action, reply in zip(actions, replies, strict=False):
             name = action.name if isinstance(action, Evaluate) else name_in(action.command)
             counts = self.commands[name]
@@ -155,7 +162,7 @@ class Statistics:
         self.add_error(caller, name, _failure_in(reply).text)
 
     def add_error(self, caller: ConnectionState, name: str, error: str) -> None:
-        """Count the *error* of a call of *name*, which is empty for an unknown command."""
+        """Count a command's *error*. *name* is the command's name, or empty if it is unknown."""
         if name:
             self.commands[name].failed += 1
         self._add_code(caller, name, error)

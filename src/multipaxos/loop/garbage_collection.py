@@ -1,13 +1,15 @@
 """
 Schedules garbage collection in a server's process, so that its pauses stay short.
 
-A server creates few reference cycles, so scanning its state is mostly wasted work. With Python's
-default threshold of 700 objects, a busy server spends an eighth of its time on that.
+A server creates few reference cycles, so scanning its *state* (the stored keys and values) is
+mostly wasted work. With Python's default threshold of 700 objects, a busy server spends an eighth
+of its time on garbage collection. This module therefore raises the threshold.
 
-Python starts a collection of young objects when allocations exceed deallocations by the threshold.
-But a write frees as many objects as it allocates, so writes start no collection. Under load, the
-whole state thus comes to consist of young objects. The next collection then scans all of it, which
-takes half a second for a million keys.
+Python collects young objects only when allocations exceed deallocations by the threshold. But a
+write frees as many objects as it allocates, so writes trigger no collection. Under load, the whole
+state would thus come to consist of young objects, and the next collection would scan all of it.
+That takes half a second for a million keys. So while the state is large, this module collects the
+young objects on a timer.
 """
 
 import gc
@@ -20,14 +22,17 @@ from multipaxos.loop.reactor import Scheduler
 
 LARGE_KEYS = 50_000
 """
-The number of keys from which a state counts as large.
+A server's state counts as large if it has at least this many keys.
 
-A smaller state is scanned quickly, so Python may choose when to collect.
+A smaller state is scanned quickly, so it is left to Python to decide when to collect garbage.
 """
 THRESHOLDS = (50_000, 4, 300)
 """The arguments of ``gc.set_threshold`` while the state is small."""
 THRESHOLDS_WHILE_LARGE = (50_000, 4, 2**30)
-"""The arguments of ``gc.set_threshold`` with which Python never begins a full collection."""
+"""
+The arguments of ``gc.set_threshold`` while the server holds many keys. The last one is so high that
+Python never begins a full collection by itself.
+"""
 YOUNG_SECONDS = 0.1
 """How often the young objects of a large state are collected."""
 SOON_SECONDS = 0.01
@@ -37,11 +42,14 @@ The interval between collections of young objects while a thread works on a long
 It is short, because such a thread creates objects faster than a collection scans them.
 """
 REVIEW_SECONDS = 5.0
-"""How often the allocated memory is counted, to see whether a full collection is due."""
+"""The interval between checks of memory use, which show whether a full collection is due."""
 GROWTH = 2
 """A full collection is due when memory per key has grown by this factor."""
 FREE_AFTER_SECONDS = 1.0
-"""How long to wait before freeing a dropped state, so that nothing else still refers to it."""
+"""
+The delay before an old copy of the server's data begins to be freed piece by piece. The delay gives
+other code time to drop its references to that copy.
+"""
 
 
 def free_gradually(clock: Scheduler, state: object) -> None:
@@ -51,7 +59,8 @@ def free_gradually(clock: Scheduler, state: object) -> None:
     Freeing a million keys at once would stall the server for half a second.
     """
     branches = [state]
-    for _ in range(3):  # Descend three levels of the tree, to up to 1,024 branches.
+    # The map is a tree. Going three levels down splits it into at most 1,024 branches.
+    for _ in range(3):
         branches = gc.get_referents(*branches)
 
     def free_some() -> None:
@@ -99,7 +108,12 @@ class Collector:
         self._clock.callLater(seconds, partial(self._poll_or_wait, self._clock.seconds() + seconds))
 
     def _poll_or_wait(self, due: float) -> None:
-        """Collect now, unless the loop has just been stalled: then it serves its sockets first."""
+        """
+        Collect garbage now, unless this call comes too long after the time *due*.
+
+        A late call means that the event loop was stalled. The collection is then postponed briefly,
+        so that the loop can serve its sockets first.
+        """
         if self._clock.seconds() > due + SOON_SECONDS:
             self._clock.callLater(SOON_SECONDS, self._poll)
         else:
@@ -117,7 +131,7 @@ class Collector:
             self._review(sys.getallocatedblocks(), keys)
 
     def _review(self, blocks: int, keys: int) -> None:
-        """Run a full collection if there are far more memory *blocks* than the *keys* explain."""
+        """Run a full collection if memory use has grown much faster than the number of keys."""
         self._fewest_blocks_per_key, self._most_keys = (
             min(self._fewest_blocks_per_key, blocks / keys),
             max(self._most_keys, keys),

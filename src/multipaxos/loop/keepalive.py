@@ -1,10 +1,10 @@
 """
-Closes connections whose other host has vanished without closing them.
+Closes a connection if the host at its other end has vanished without closing it.
 
-TCP keepalive probes a silent connection, but not while sent data is unacknowledged: Linux then
-retransmits for a quarter of an hour. The option TCP_USER_TIMEOUT would shorten that, but it would
-also drop a live client that merely pauses reading. So we poll the kernel for connections that get
-no acknowledgements.
+TCP keepalive detects this on an idle connection. But it does not work while sent data is
+unacknowledged: in that case, Linux retransmits the data for a quarter of an hour. The option
+TCP_USER_TIMEOUT would shorten that time, but it would also drop a live client that merely pauses
+reading. So we regularly ask the kernel which connections get no acknowledgements.
 """
 
 import socket
@@ -24,7 +24,10 @@ PROBE_SECONDS = 10
 PROBES = 3
 """The number of unanswered probes after which the kernel gives up."""
 UNACKNOWLEDGED_SECONDS = 45
-"""A host counts as gone if it has acknowledged nothing for this long, despite PROBES attempts."""
+"""
+How long a host must have acknowledged nothing before it counts as gone. In addition, it must have
+left at least ``PROBES`` probes or retransmissions unanswered.
+"""
 POLL_SECONDS = 3.0
 """
 The interval at which the connections are checked.
@@ -34,16 +37,17 @@ only the connections that we close ourselves are logged.
 """
 TCP_RTO_MAX_MS = 44
 """
-The socket option that limits the time between two TCP probes of a client that does not read.
+The number that identifies Linux's socket option of this name. Python has no constant for it.
 
-It exists since Linux 6.15, and Python has no constant for it.
+The option exists since Linux 6.15. We use it to limit the interval at which TCP probes a client
+that has stopped reading.
 """
 
 _OPTIONS = [
     (getattr(socket, name), value)
     for name, value in {
         "TCP_KEEPIDLE": IDLE_SECONDS,
-        "TCP_KEEPALIVE": IDLE_SECONDS,  # macOS' name for it.
+        "TCP_KEEPALIVE": IDLE_SECONDS,  # This is what macOS calls TCP_KEEPIDLE.
         "TCP_KEEPINTVL": PROBE_SECONDS,
         "TCP_KEEPCNT": PROBES,
     }.items()
@@ -56,14 +60,14 @@ _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 class Keepalive:
     """
-    Watches the connections of listening ports.
+    Watches accepted connections, and closes those whose remote host has vanished.
 
-    It works on the sockets themselves. So it also covers connections that Twisted's plain transport
-    no longer serves, such as those with TLS.
+    It works directly on the sockets, not on Twisted's transports. So it keeps watching a connection
+    that is handed over to another kind of transport, as happens with TLS.
     """
 
     def __init__(self, clock: Scheduler, alert: Callable[..., None]) -> None:
-        """Begin without ports. *alert* is called to log the connections that are closed."""
+        """Start with nothing to watch. The function *alert* logs the connections that we close."""
         self._clock, self._alert = clock, alert
         self._sockets: dict[int, socket.socket] = {}
         """The watched sockets, by file descriptor."""
@@ -105,7 +109,8 @@ class Keepalive:
                 if _has_vanished(handle):
                     del self._sockets[at]
                     ended.append(handle.getpeername())
-                    # Whoever reads or writes the socket will find it closed.
+                    # Shutting the socket down is enough. The code that serves this connection will
+                    # notice at its next read or write.
                     handle.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
                     handle.shutdown(socket.SHUT_RDWR)
         if ended:

@@ -10,22 +10,26 @@ TLS = "OpenSSL"
 REACTOR = "twisted.internet.reactor"
 WAIT_SECONDS_MAX = 86_400
 """
-The longest timeout that is trusted to be the time until the next timer.
+A poll timeout below this many seconds is taken to be the exact time until the next timer.
 
-Twisted cuts a very long timeout down to what epoll accepts.
+A longer timeout may not be exact, because Twisted shortens very long ones to what epoll accepts.
 """
 
 
 def import_reactor() -> Any:
     """
-    Return the reactor of this process. On Linux, install a faster one if there is none yet.
+    Return the Twisted reactor of this process.
+
+    On Linux, if no reactor is installed yet, first install our own, which is faster than Twisted's.
 
     Twisted's TLS support is left out, because importing it takes as long as importing the rest of
-    the server. A server with a certificate imports it separately, before or after this call.
+    the server. A server that has a certificate imports the TLS support separately, before or after
+    this call.
     """
     is_spared = TLS not in sys.modules
     if is_spared:
-        # None makes the import fail, and Twisted continues without TLS.
+        # An entry of None in sys.modules makes importing OpenSSL fail, so Twisted loads without its
+        # TLS support.
         sys.modules[TLS] = None  # type: ignore[assignment]
     try:
         if hasattr(select, "epoll") and REACTOR not in sys.modules:

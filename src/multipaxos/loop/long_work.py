@@ -17,10 +17,11 @@ T = TypeVar("T")
 
 SWITCH_SECONDS = 0.0005
 """
-The interpreter's thread switch interval in a server or a proxy.
+The value for ``sys.setswitchinterval`` in a server or a proxy.
 
-After each system call, the loop waits up to this long for a working thread to release the global
-interpreter lock. With Python's default of 5 ms, those waits add up to 0.15 s in a busy turn.
+After each system call, the event loop waits up to this long for a working thread to release the
+global interpreter lock. Python's default of 5 ms is too long: these waits would add up to 0.15 s in
+a single iteration of a busy event loop.
 """
 
 _NAME = "multipaxos-work"
@@ -51,8 +52,8 @@ def in_thread(work: Callable[[], T]) -> Steps[Callable[[], T]]:
 
     def outcome() -> T:
         if errors:
-            # Remove the exception from the list, or a reference cycle through its traceback would
-            # keep all objects of the work alive.
+            # Remove the exception from the list. Otherwise its traceback would form a reference
+            # cycle, which would keep alive all the objects that work() was using.
             raise errors.pop()
         return results[0]
 

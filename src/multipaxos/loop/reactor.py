@@ -5,8 +5,8 @@ import sys
 from collections.abc import Callable
 from typing import Any, Protocol
 
-# The method names are Twisted's. Twisted declares its interfaces with zope.interface, which the
-# type checker cannot follow.
+# The protocols below repeat parts of Twisted's interfaces, with Twisted's method names. We cannot
+# use the originals, because the type checker does not understand zope.interface.
 
 
 class DelayedCall(Protocol):
@@ -40,7 +40,7 @@ class Timeout:
         self._call: DelayedCall | None = None
 
     def set(self, clock: Scheduler, seconds: float, action: Callable[[], object]) -> None:
-        """Call *action* in *seconds*, instead of the pending call."""
+        """Cancel any pending call, and schedule *action* to run after a delay of *seconds*."""
         self.cancel()
         self._call = clock.callLater(seconds, action)
 
@@ -106,9 +106,10 @@ class TcpTransport(Protocol):
 
     def registerProducer(self, producer: object, streaming: bool, /) -> object:  # noqa: FBT001
         """
-        Pause *producer* when the write buffer fills, and resume it when the buffer drains.
+        Register *producer* as the source of the data to write.
 
-        If it is not *streaming*, ask it for more data whenever the buffer is empty.
+        If *streaming* is true, the producer is paused when the write buffer fills, and resumed when
+        the buffer drains. Otherwise, it is asked for more data whenever the buffer is empty.
         """
 
     def unregisterProducer(self) -> object:
@@ -123,8 +124,8 @@ class TcpTransport(Protocol):
 def is_drained(transport: TcpTransport) -> bool:
     """Tell whether *transport* has no buffered bytes, so that its socket may be used directly."""
     twisted: Any = transport
-    # Look for the method on the class, not the instance. A TLS transport would forward the lookup
-    # to the unencrypted transport below it.
+    # The result must be False for a TLS transport. So look for writeSomeData on the class: a TLS
+    # transport instance would forward the lookup to the plain TCP transport that it wraps.
     return hasattr(type(transport), "writeSomeData") and bool(
         twisted.connected and not (twisted.dataBuffer or twisted._tempDataBuffer)  # noqa: SLF001 - it has no public name
     )
@@ -134,8 +135,8 @@ def is_in_transit(transport: TcpTransport) -> bool:
     """
     Tell whether the other end of a plain TCP connection has yet to acknowledge some bytes.
 
-    Only Linux can tell, so the result is False elsewhere. It is also False for a TLS connection,
-    which waits for the other end by itself before it closes.
+    Only Linux can tell, so the result is False elsewhere. It is also False for a TLS connection.
+    TLS needs no such check, because it already waits for the other end before closing.
     """
     if sys.platform != "linux" or not hasattr(type(transport), "writeSomeData"):
         return False

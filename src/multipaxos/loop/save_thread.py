@@ -1,4 +1,4 @@
-"""The thread in which a real server saves while its disk is slow."""
+"""The thread in which a server writes its state to disk whenever the disk is slow."""
 
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -12,7 +12,7 @@ class SaveThread:
     """
 
     def __init__(self, call_from_thread: Callable[[Callable[[], None]], None]) -> None:
-        """Report to the reactor through *call_from_thread*."""
+        """Keep *call_from_thread*, with which the thread tells the reactor that a save is done."""
         self._call_from_thread = call_from_thread
         self._executor = ThreadPoolExecutor(1, "save")
         self._running: Future[float]

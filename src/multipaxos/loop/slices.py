@@ -26,22 +26,22 @@ class Slices:
 
     def __init__(self, clock: Scheduler, jobs_max: int = JOBS_MAX, turn_seconds: float = 0) -> None:
         """
-        Schedule on *clock*, with up to *jobs_max* jobs taking turns.
+        Start with no jobs. At most *jobs_max* jobs will take turns, while the others wait.
 
-        Normally one job runs in each reactor iteration. But if a job ends within the first
-        *turn_seconds* of an iteration, the next job runs in the same iteration.
+        Normally, only one job runs in each reactor iteration. But if that job ends, the next job
+        may run in the same iteration, provided that less time than *turn_seconds* has been used.
         """
         self._clock, self._jobs_max, self._turn_seconds = clock, jobs_max, turn_seconds
         self._jobs: deque[tuple[Steps[Any], Callable[[Any], None]]] = deque()
         """The jobs with their callbacks, in running order. Only the first *jobs_max* take turns."""
         self._is_planned = False
-        """Whether the next turn is scheduled."""
+        """Whether the call that runs the next time slice is already scheduled."""
 
     def begin(self, steps: Steps[T], on_done: Callable[[T], None]) -> Callable[[], None]:
         """
-        Run the generator *steps* from the next turn on, and call *on_done* with its result.
+        Queue the generator *steps* as a job, and call *on_done* with its result when it ends.
 
-        Return a function that cancels the job.
+        Return a function that cancels the job. The job never starts before this method returns.
         """
         job = steps, on_done
         self._jobs.append(job)

@@ -14,14 +14,14 @@ class BootTimeClock:
     """
     Tells the time since the machine booted, and calls actions at deadlines.
 
-    It is the :class:`~multipaxos.runtime.ports.Clock` of a real server.
+    It is the :class:`~multipaxos.runtime.ports.Clock` that a server uses outside of simulations.
 
-    Invariant (NeverEarly): an action runs only once the time that *seconds* returns has reached the
-    action's deadline. If the reactor wakes us too early, we keep waiting.
+    Invariant (NeverEarly): an action never runs before its deadline, as measured by ``seconds()``.
+    If the reactor's timer fires too early, the clock keeps waiting.
     """
 
     def __init__(self, reactor: Scheduler, *, seconds: Callable[[], float] = boot_seconds) -> None:
-        """Take the time from *seconds* and let *reactor* wake us."""
+        """Set timers on *reactor*, and call the function *seconds* to read the time."""
         self.seconds = seconds
         self._reactor = reactor
         self._pending: dict[Hashable, tuple[float, Callable[[Any], None]]] = {}
@@ -33,8 +33,8 @@ class BootTimeClock:
     def call_at(self, deadline: float, action: Callable[[K], None], key: K) -> None:
         """Call ``action(key)`` at *deadline* or later. This replaces a pending call for *key*."""
         self._pending[key] = deadline, action
-        # Reset the reactor's timer only if this call is due before it fires. That saves work,
-        # because nearly all calls are cancelled long before they are due.
+        # Reset the reactor's timer only if it would fire too late for this deadline. Leaving it
+        # alone saves work, because nearly all calls are cancelled long before they are due.
         if deadline < self._alarm_at:
             self._set_alarm(deadline)
 
@@ -58,7 +58,8 @@ class BootTimeClock:
         due = [(key, call) for key, call in pending.items() if call[0] <= now]
         try:
             for key, call in sorted(due, key=lambda item: item[1][0]):
-                if pending.get(key) is call:  # An earlier action may have replaced it.
+                # Skip a call that an earlier action in this loop has cancelled or replaced.
+                if pending.get(key) is call:
                     pending.pop(key)[1](key)
         finally:
             self._set_alarm(min((at for at, _ in pending.values()), default=inf))
@@ -66,11 +67,13 @@ class BootTimeClock:
 
 def use_boot_time(reactor: Any, seconds: Callable[[], float] = boot_seconds) -> None:
     """
-    Make *reactor* use *seconds* instead of the wall clock. Nothing may be scheduled on it yet.
+    Make *reactor* read the time from the function *seconds* instead of the wall clock.
 
-    Otherwise, setting the wall clock back by an hour would delay every timer by an hour. A server
-    that is embedded in another program has a reactor of its own, because we must not change that
-    program's reactor.
+    If the reactor used the wall clock, setting that clock back by an hour would delay every timer
+    by an hour. Call this function before anything is scheduled on the reactor.
+
+    We must not make this change to another program's reactor. That is why a server that is embedded
+    in another program has a reactor of its own.
     """
     if reactor.getDelayedCalls():
         raise RuntimeError("make the clock before anything is scheduled on its reactor")

@@ -14,23 +14,25 @@ from multipaxos.named_class import ClassNotFoundError, import_class, is_class_na
 MACHINES: dict[str, type[StateMachine]] = {
     machine.kind: machine for machine in (Register, Dictionary)
 }
-"""The built-in state machines, by the name of their kind."""
+"""The classes of the built-in state machines, by name (their ``kind`` attribute)."""
 
 
 class UnknownMachineError(MultipaxosError, ValueError):
-    """There is no such state machine; the message says why and lists the valid names."""
+    """A name does not refer to a valid state machine. The message says why."""
 
 
 def find_machine(name: str, tell: Callable[[str], None] | None = None) -> StateMachine:
     """
-    Return the state machine *name*: a built-in kind, or ``package.module:Class``.
+    Return the state machine called *name*: a built-in name, or ``package.module:Class``.
 
     >>> find_machine("register").kind
     'register'
 
-    If a user's class raises an exception, *tell* is called with the traceback. Raises
-    UnknownMachineError if *name* gives no valid machine. If importing the module has failed, the
-    error of the import is its ``__cause__``.
+    *tell* is a callback for machines written by users. It receives the traceback if such a machine
+    later raises an exception, for example while it applies a command.
+
+    Raises UnknownMachineError if *name* does not refer to a valid machine. If the module could not
+    be imported, that exception has the original error as its ``__cause__``.
     """
     built_in = MACHINES.get(name)
     return Pipelined(_make(name, tell) if built_in is None else built_in())

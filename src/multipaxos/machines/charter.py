@@ -1,14 +1,14 @@
 """
-The charter: the servers that vote (the members), and the settings that all must share.
+The charter: the cluster's voting servers (members), and the settings (rules) that they all share.
 
-The *chain* is the log that the servers replicate, and a *link* is one of its entries. The charter
-is stored in the chain, never in a server's own files: two servers that used different quorums, or
-remembered different clients, would disagree for ever.
+The charter is stored in the log that the servers replicate, never in a server's own files: two
+servers that used different quorums, or remembered different clients, would disagree for ever. The
+code calls that log the *chain*, and each of its entries a *link*.
 
-A command in a link changes the charter from the next link on. The servers agree on each link by
-voting on it, and such a vote counts only if the links before it are the ones that the voter had
-assumed. So all voters on a link agree on the membership, and any change to it is safe. (Paxos Made
-Simple, 3: the set of servers is part of the state)
+A command in a log entry changes the charter from the next entry on. The servers agree on each entry
+by voting on it. A voter assumes certain earlier entries, and its vote counts only if those are the
+entries that end up in the log. So all voters on an entry agree on who the members are, and any
+change of members is safe. (Paxos Made Simple, section 3: the set of servers is part of the state.)
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,7 +18,7 @@ from composable_paxos import PeerID, Quorums
 from multipaxos.machines.state_machine import Command, Failure, Result
 
 MULTIPAXOS = "MULTIPAXOS"
-"""The name of the commands that change the charter. No state machine uses this name."""
+"""The first word of every command that changes the charter. No state machine uses this word."""
 MEMBERS_MAX = 9
 UID_LENGTH_MAX = 16
 BIRTH_LENGTH_MAX = 32
@@ -33,23 +33,25 @@ class Member:
     """
     A server that votes, or will vote once it has joined.
 
-    A server begins a new *life*, or incarnation, whenever it starts without its state. It may then
-    have forgotten its votes, so it counts as a different server until a link admits the new life.
+    Whenever a server starts without its saved state, it begins a new incarnation (a *life*). It may
+    have forgotten its earlier votes, so it is treated as a different server. It votes again only
+    after an entry of the replicated log has admitted the new incarnation.
     """
 
     uid: PeerID
     """The server's name, such as A."""
     birth: str = ""
     """
-    The random id of the server's life (incarnation) that the cluster has admitted.
+    The random id under which the cluster has admitted this server as a voter.
 
-    It is empty while the server is *expected*: it has been added, but votes only once it has caught
-    up and been admitted.
+    A server picks a new id whenever it starts without its saved state. This field is empty for a
+    server that has been added but not yet admitted, because it must catch up first. Such a server
+    is called *expected*.
     """
     peer: str = ""
-    """Its address for other servers; empty if that comes from the configuration."""
+    """The address at which other servers reach this one; empty if the configuration supplies it."""
     client: str = ""
-    """Its address for clients; empty if that comes from the configuration."""
+    """The address at which clients reach this server; empty if the configuration supplies it."""
     replaces: PeerID = ""
     """The member, if any, that is removed once this newly added server is admitted as a voter."""
 
@@ -68,10 +70,9 @@ class Rules:
     """How many acceptances make a quorum in phase 2 of Paxos; 0 means a majority."""
     quota_mib: int = 0
     """
-    The maximum size of the state, in MiB.
+    The maximum size of the stored data, in MiB; 0 if the cluster has no such quota yet.
 
-    0 means that the cluster has no quota yet, because a member may still run a release without
-    quotas.
+    A cluster gets its first quota only once all members run a release that supports quotas.
     """
 
 
@@ -82,7 +83,7 @@ class Charter:
     members: tuple[Member, ...]
     rules: Rules
     since: int
-    """The number of the link that last changed the members or the rules."""
+    """The number of the replicated log's entry that last changed the members or the rules."""
 
     @property
     def voters(self) -> tuple[PeerID, ...]:
@@ -97,11 +98,15 @@ class Charter:
 
     @property
     def quorums(self) -> Quorums:
-        """The quorums of the voters."""
+        """The voters, and how many of them make a quorum in each phase of Paxos."""
         return quorums_of(self.voters, self.rules)
 
     def names(self, uid: PeerID, birth: str) -> bool:
-        """Tell whether the server *uid* is a member in the incarnation with the id *birth*."""
+        """
+        Tell whether the server *uid* is a voting member, and was admitted under the id *birth*.
+
+        A server picks a new random id whenever it starts without its saved state.
+        """
         member = self.member(uid)
         return member is not None and member.birth == birth != ""
 
@@ -120,17 +125,21 @@ class Charter:
 
 
 def version_of_machine(charter: Charter | None) -> int:
-    """Return the version of the state machine that links are applied with under *charter*."""
+    """Return the state machine version that *charter* prescribes; 1 if there is no charter."""
     return 1 if charter is None else charter.rules.machine_version
 
 
 def quota_mib_of(charter: Charter | None) -> int:
-    """Return the quota of the state under *charter*; 0 if there is none."""
+    """Return the size limit that *charter* sets for the stored data, in MiB; 0 if there is none."""
     return 0 if charter is None else charter.rules.quota_mib
 
 
 def quorums_of(voters: Sequence[PeerID], rules: Rules) -> Quorums:
-    """Return the quorums of *voters* under *rules*; ValueError if they might not overlap."""
+    """
+    Return the quorums that *rules* prescribe for *voters*.
+
+    Raises ValueError if a quorum of phase 1 might not overlap with a quorum of phase 2.
+    """
     majority = Quorums.majority(voters)
     return Quorums(
         acceptors=majority.acceptors,
@@ -144,10 +153,10 @@ def quorums_of(voters: Sequence[PeerID], rules: Rules) -> Quorums:
 
 def begin_command(births: Sequence[tuple[PeerID, str]], rules: Rules) -> Command:
     """
-    Return the command that records the members and rules in a chain that has no charter yet.
+    Return the command that records the members and rules in a replicated log that lacks them.
 
-    Chains of the first release began without a charter. *births* has each member's name and
-    incarnation id.
+    Logs that were created by the first release have no charter. *births* has a pair for each
+    member: its name, and the random id that it picked when it last started without saved state.
     """
     numbers = (f"{name}={getattr(rules, name)}" for name in _names_in(rules))
     return (MULTIPAXOS, "BEGIN", *numbers, *(f"{uid}:{birth}" for uid, birth in births))
@@ -160,9 +169,9 @@ def version_command(charter: Charter, version: int) -> Command:
 
 def first_quota_command(charter: Charter) -> Command:
     """
-    Return the command that gives the default quota to a chain that has none.
+    Return the command that sets the default quota (data size limit) in a cluster without a quota.
 
-    It may be proposed only once all members run a release that knows quotas.
+    The command may be proposed only once all members run a release that supports quotas.
     """
     return (MULTIPAXOS, "QUOTA", str(charter.since), str(QUOTA_MIB_DEFAULT))
 
@@ -171,8 +180,9 @@ def name_command(uid: PeerID, birth: str, before: str) -> Command:
     """
     Return the command that admits the server *uid* as a voter.
 
-    *birth* is the id of an incarnation. *before* is the id that the charter has listed for this
-    server so far, which is empty for a new server.
+    A server picks a new random id whenever it starts without its saved state. *birth* is the
+    server's current id. *before* is the id that the charter has listed for the server so far, or
+    empty if the server is new.
     """
     return (MULTIPAXOS, "NAME", uid, birth, before)
 
@@ -189,10 +199,11 @@ def named_by(command: Command) -> PeerID | None:
 
 def amend(charter: Charter | None, number: int, command: Command) -> tuple[Charter | None, Result]:
     """
-    Return the charter after *command* in the link *number*, and the command's result.
+    Apply *command* to *charter*; return the new charter and the command's result.
 
-    An invalid command changes nothing, and returns a Failure that says why. *charter* is None in a
-    chain that an older release began, until its members are recorded.
+    *number* is the number of the entry that holds the command in the replicated log. If the command
+    is invalid, the charter is unchanged and the result is a Failure that says why. *charter* is
+    None if an older release created the log and no command has recorded the members yet.
     """
     try:
         amended = _amended(charter, command)
@@ -263,9 +274,9 @@ def _begun(words: Sequence[str]) -> Charter:
 
 
 def _check_since(charter: Charter, since: str) -> None:
-    # A command carries the value of charter.since that its operator has seen. If the charter has
-    # changed meanwhile, the command fails. So two operators cannot undo each other's changes
-    # without noticing.
+    # charter.since is the number of the log entry that last changed the charter. Each command
+    # carries the number that the operator saw, and fails if the charter has changed in the
+    # meantime. So two operators cannot undo each other's changes without noticing.
     if since != str(charter.since):
         raise ValueError(CHANGED_MEANWHILE.format(charter.since).removeprefix("ERR "))
 
@@ -280,9 +291,9 @@ def _located(members: tuple[Member, ...], known: Sequence[str]) -> tuple[Member,
     """
     Return *members*, with their missing addresses filled in from *known*.
 
-    Each item of *known* has the form ``A,peer,client``. The charter begins without the addresses of
-    the cluster's first servers. They are added here because a new server's configuration file may
-    not list them all.
+    Each item of *known* has the form ``name,peer address,client address``. At first, the charter
+    lacks the addresses of the cluster's original servers. A server that joins later needs those
+    addresses, and may not have all of them in its configuration file.
     """
     found = {}
     for text in known:
@@ -328,10 +339,13 @@ def _is_plain(text: str, length_max: int, signs: str) -> bool:
 
 def _named(members: tuple[Member, ...], uid: PeerID, birth: str, before: str) -> Iterator[Member]:
     """
-    Yield *members* after the server *uid* is admitted in its incarnation *birth*.
+    Yield the members as they are once the server *uid* has been admitted as a voter.
 
-    The member that the server replaces is left out. Nothing changes if *birth* is invalid, or if
-    *members* lists the server with another incarnation than *before*.
+    The server's id changes from *before* to *birth*. (A server picks a new random id whenever it
+    starts without its saved state.) If the server replaces another member, that member is left out.
+
+    The members are yielded unchanged if *birth* is invalid, or if the server's listed id differs
+    from *before*.
     """
     is_birth = _is_plain(birth, BIRTH_LENGTH_MAX, "_.-")
     came = next((m for m in members if is_birth and (m.uid, m.birth) == (uid, before)), None)
@@ -344,9 +358,10 @@ def _named(members: tuple[Member, ...], uid: PeerID, birth: str, before: str) ->
 
 def _names_in(rules: Rules) -> list[str]:
     """
-    Return the names of the rules that can be set in a chain with these *rules*.
+    Return the names of the rules that may be set, given the current *rules*.
 
-    The quota is among them only if the chain has one, because older servers do not know it.
+    ``quota_mib`` is included only if the cluster already has a quota, because older servers do not
+    know that rule.
     """
     return [each.name for each in fields(Rules) if each.name != "quota_mib" or rules.quota_mib]
 

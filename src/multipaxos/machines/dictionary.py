@@ -1,4 +1,4 @@
-"""The dictionary: a state machine with values by key, with a class for each of its versions."""
+"""The dictionary, a state machine that maps keys to values. Each of its versions is a class."""
 
 from immutables import Map
 from typing_extensions import override

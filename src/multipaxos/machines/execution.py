@@ -1,14 +1,14 @@
 """
 Runs a request: a single command, a pipeline, a transaction, or the writes of a script.
 
-A request runs as a unit, at one time and in one *keyspace*, which is a private working copy of the
-state. If the request is too costly, exceeds the quota or hits a bug of ours, the keyspace is
-discarded, so nothing of the request remains.
+A request runs atomically in a *keyspace*, which is a private working copy of the state. The clock
+does not advance while it runs. If the request is too costly, exceeds the storage quota or hits a
+bug of ours, the keyspace is discarded, so nothing of the request remains.
 
 *Work* is an estimate of the time that commands take, in units of about a nanosecond.
 
-A request is a tuple of *words* (strings). The *machine* is the state machine that applies it. Its
-older versions are still needed, to replay old entries of the replicated log.
+A request is a tuple of *words* (strings). The *machine* is the state machine that applies it. Older
+versions of the machine are still needed, to replay old entries of the replicated log.
 """
 
 import re
@@ -108,16 +108,17 @@ The limit is needed because all other writes wait while a request runs.
 """
 PAID_CHARACTERS = 64 * 1024
 """
-The number of characters for which a long request is allowed WORK_MAX of work.
+The number of characters by which a long request's limit on running time is scaled.
 
-A request of three times this length may spend three times as much work.
+The request may run for WORK_MAX estimated nanoseconds per this many characters. For example, a
+request of three times this length may run for three times WORK_MAX.
 """
 WORK_OF_LONGEST = 100 * WORK_MAX
-"""The most work that a request may spend, however long it is."""
+"""The limit on the running time of even the longest request, in estimated nanoseconds."""
 BUILT_BYTES_MAX = BYTES_PER_WORK * WORK_MAX
 """
-The most memory that a long request may allocate for its results and in the state, in addition to
-what its own characters take.
+The most bytes of memory that a long request may allocate for its results and for the data that it
+stores. The memory taken by the request's own text is allowed on top of this.
 """
 BYTES_PER_CHARACTER = 4
 """The most bytes of memory that one character of a Python string takes."""
@@ -164,15 +165,19 @@ def inner(machine: StateMachine) -> StateMachine:
 
 
 def has_reserve(machine: StateMachine) -> bool:
-    """Tell whether *machine* lets some requests exceed the quota, to drain full job queues."""
+    """
+    Tell whether *machine* lets some requests exceed the storage quota.
+
+    Without that, workers could not drain a job queue that has filled the store.
+    """
     return machine.is_built_in and machine.version >= SEVENTH_VERSION
 
 
 def is_bounded(machine: StateMachine) -> bool:
     """
-    Tell whether *machine* is of a version that limits the work of a request.
+    Tell whether *machine* is of a version that limits the estimated running time of a request.
 
-    Such a version also accepts the condition AT, which sets the time of a transaction.
+    These versions also accept the AT clause, which sets the time at which a transaction runs.
     """
     return machine.is_built_in and machine.version >= FOURTH_VERSION
 
@@ -181,7 +186,12 @@ def is_bounded(machine: StateMachine) -> bool:
 
 
 def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
-    """Run *command*, or a valid pipeline, in *keys*. Raises TooCostlyError."""
+    """
+    Run *command* in *keys*, a working copy of the state, and return the result.
+
+    *command* may be a pipeline or a transaction, which must be valid. Raise TooCostlyError if it
+    needs too much time or memory.
+    """
     if command[0] not in NAMES:
         return machine.result_in(keys, command)
     conditions, commands = parts_of(command)
@@ -206,17 +216,19 @@ def _results_within_memory(
     machine: KeyedMachine, keys: Keyspace, commands: Iterable[Command]
 ) -> list[Result]:
     """
-    Run the *commands* of a long request, and count the memory that each allocates.
+    Run the *commands* of a long request; raise TooCostlyError if they allocate too much memory.
 
-    The limit on a long request's work is too high to keep it from filling the server's memory.
+    Memory needs its own limit here, because a long request is allowed so much running time that it
+    could fill the server's memory.
     """
     results = []
     for command in commands:
         spent, growth = keys.spent, keys.growth
         results.append(result := machine.result_in(keys, command))
         if keys.spent > spent:
-            # Count memory only if the command has spent work. Any other command allocates nothing:
-            # its strings are its own arguments, or are shared with the state.
+            # Count memory only if the command has recorded some work in keys.spent. A command that
+            # records none allocates nothing: its strings are its own arguments, or are shared with
+            # the state.
             size = BYTES_PER_CHARACTER * (max(0, keys.growth - growth) + characters_of(result))
             size += ITEM_BYTES * len(result) if type(result) is tuple else 0
             keys.build(min(size, BYTES_PER_WORK * (keys.spent - spent)))
@@ -224,7 +236,7 @@ def _results_within_memory(
 
 
 def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
-    """Tell whether a transaction's *condition* holds in *keys*."""
+    """Tell whether a transaction's *condition* holds in *keys*, a working copy of the state."""
     if condition[0] == EXPECT:
         result = machine.result_in(keys, read_of(condition))
         keys.spend(
@@ -243,10 +255,10 @@ def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
 
 def _may_write(machine: StateMachine, command: Command) -> bool:
     """
-    Tell whether *command*, which is not a known read, may be a write.
+    Tell whether *command* may be a write, given that *machine* does not list it as a read.
 
-    If a built-in machine does not know the command, the command is taken to be a read that a later
-    version has added. It then fails without affecting the rest of its pipeline.
+    If a built-in machine does not know the command at all, the command is assumed to be a read from
+    a later version. Only that command then fails, and the rest of its pipeline still runs.
     """
     return not machine.is_built_in or command[0] in machine.forms
 
@@ -287,14 +299,15 @@ def command_from(machine: StateMachine, name: str, arguments: Iterable[bytes]) -
     """
     Convert the bytes that a client has sent into a command, which consists of strings.
 
-    Binary values for a built-in machine are packed (in base64). All other words are escaped, and so
-    stay readable: see :mod:`multipaxos.machines.texts`.
+    For a built-in machine, binary values are encoded in base64. In all other arguments, such as
+    keys, only the bytes that are not valid UTF-8 are escaped, so that the argument stays readable.
+    See :mod:`multipaxos.machines.texts`.
     """
     keyed = inner(machine)
     if not (is_bounded(machine) and isinstance(keyed, KeyedMachine)):
         return (name, *map(text_of, arguments))
-    # Packing is quick and escaping is slow. So all binary words are packed first, and only those
-    # that are not values are converted afterwards.
+    # Encoding in base64 ("packing") is quick, and escaping is slow. So first pack every binary
+    # argument. Afterwards, escape only the arguments that are not stored values, such as keys.
     command = (name, *map(compact_value_of, arguments))
     if not any(map(is_packed, command)):
         return command
@@ -307,10 +320,14 @@ def command_from(machine: StateMachine, name: str, arguments: Iterable[bytes]) -
 
 
 def _with_escapes(machine: KeyedMachine, command: Command) -> Command:
-    """Return *command* with each packed word converted to escaped text, unless it is a value."""
+    """
+    Return *command* with its base64-encoded ("packed") arguments converted to escaped text.
+
+    Arguments that are values, such as the value of SET, are left as they are.
+    """
     if machine.with_key(command) != command:
-        # Only the register machine lets a command omit its key. All arguments of such a command are
-        # values.
+        # The command has no key, which only the state machine called "register" allows. All its
+        # arguments are therefore values, and none needs converting.
         return command
     declared = machine.commands.get("SET" if command[0] == WATCHED else command[0])
     is_value = declared.syntax.is_value if declared else lambda _: False
@@ -320,9 +337,10 @@ def _with_escapes(machine: KeyedMachine, command: Command) -> Command:
 
 def in_database(machine: StateMachine, command: Command, database: int) -> Command:
     """
-    Return the valid *command* for a built-in *machine*, addressed to *database*.
+    Rewrite *command* so that it runs in the database with the number *database*.
 
-    In a pipeline, each command and each condition is addressed separately.
+    *command* must be valid, and *machine* must be built in. In a pipeline or transaction, each
+    command and each condition is rewritten separately.
     """
     name = command[0]
     if not database:
@@ -339,9 +357,10 @@ def in_database(machine: StateMachine, command: Command, database: int) -> Comma
 
 def flushed_by(machine: StateMachine, requests: Iterable[Command], after: State) -> Flushed | None:
     """
-    Return the databases that *requests* have flushed, and the keys that they may have written.
+    Return the databases flushed by *requests*, and the keys that the requests may have written.
 
-    *after* is the state after the requests. Return None if *machine* has only one database.
+    *after* is the state once the requests have run. Return None if *machine* does not support
+    multiple databases.
     """
     keyed = inner(machine)
     if not (knows_databases(machine) and isinstance(keyed, KeyedMachine)):
@@ -355,7 +374,11 @@ def flushed_by(machine: StateMachine, requests: Iterable[Command], after: State)
 
 
 def work_allowed(command: Command) -> int:
-    """Return the most work that the pipeline *command* may spend, which grows with its length."""
+    """
+    Return the limit on the running time of *command*, a pipeline, in estimated nanoseconds.
+
+    A longer pipeline gets a higher limit.
+    """
     return min(WORK_OF_LONGEST, WORK_MAX * max(1, characters_in(command) // PAID_CHARACTERS))
 
 
@@ -363,9 +386,10 @@ def walk(
     machine: KeyedMachine, state: State, read: Command, orders: Mapping[int, ScanOrder]
 ) -> Steps[Result]:
     """
-    Run a *read*, or a pipeline of reads, as a generator that pauses after each short step.
+    Run *read*, a read-only command or pipeline, as a generator that pauses after each short step.
 
-    *orders* has an index of the keys for each database that has one, which speeds up SCAN.
+    *orders* maps a database's number to an index of its keys, which speeds up SCAN. A database need
+    not have an index.
     """
     keys, results, characters_left = (
         machine.keyspace_of(state),
@@ -392,7 +416,8 @@ def _walk_one(
     if declared is None or not declared.walks or machine.refusal(command) is not None:
         return run(machine, keys, command)
     if max(map(work_to_compile, command)) > WORK_MAX:
-        return TOO_COSTLY  # Compiling a pattern cannot be split into steps.
+        # Refuse a pattern that takes too long to compile, because compiling cannot be paused.
+        return TOO_COSTLY
     bare, database = untagged(command) if knows_databases(machine) else (command, 0)
     keys.select(database)
     keys.order = orders.get(database)
@@ -405,9 +430,10 @@ def _walk_one(
 
 def _run_unit(machine: KeyedMachine, keys: Keyspace, pipeline: Command) -> Result:
     """
-    Run *pipeline* with a limit on its work.
+    Run *pipeline* in the working copy *keys*, with a limit on its estimated running time.
 
-    If the result is TOO_COSTLY, the caller must discard *keys*, which holds a part of its writes.
+    If the result is TOO_COSTLY, the pipeline was stopped partway. The caller must then discard
+    *keys*, which may hold some of the pipeline's writes.
     """
     if is_bounded(machine):
         keys.work_max = work_allowed(pipeline)
@@ -421,16 +447,18 @@ def _applied(
     machine: StateMachine, before: SizedState, command: Command, time: int, ran: Keyspace | None
 ) -> tuple[SizedState, Result, Keyspace | None]:
     """
-    Apply *command*, and return the new state, the result, and the keyspace that it ran in.
+    Apply *command*, and return the new state, the result, and the Keyspace that was used.
 
-    The keyspace is None if the command is an invalid pipeline, or did not run in a keyspace, as
-    with a user's machine. If *command* holds a script's writes, *ran* may be the keyspace in which
-    the script has already made them.
+    A Keyspace is a working copy of the state. None is returned in its place if the command is an
+    invalid pipeline, or if it ran without a Keyspace, as the commands of a user's machine do.
+
+    If *command* holds a script's writes, the caller may pass the script's Keyspace as *ran*. The
+    writes are already in that Keyspace, so they are not run again.
     """
     keyed: KeyedMachine | None = getattr(machine, "own_keyed", None)
     state = before.state
-    # Take the general path for a user's machine, and for an invalid command in versions 1 to 3.
-    # Later versions validate a command while it runs.
+    # apply_safely() handles two cases: a user's machine, and an invalid command in versions 1 to 3
+    # of a built-in machine. Later versions need no check here: they validate a command as it runs.
     if keyed is None or (keyed.version < FOURTH_VERSION and machine.refusal(command)):
         after, result = apply_safely(machine.at(time), state, command)
         return before if after is state else sized_state_of(after), result, None
@@ -438,8 +466,8 @@ def _applied(
     if ran is not None:
         result = result_in(command)
     elif command[0] not in NAMES:
-        # A single command needs no limit on work: the limits on the size of values and on the
-        # number of elements keep it short.
+        # A single command needs no limit on its running time. It cannot take long, because the size
+        # of values and the number of elements are limited.
         result = keyed.result_in(keys, command)
     else:
         is_checked = keyed is not machine and (
@@ -456,14 +484,19 @@ def _applied(
 
 
 def sized_state_after(keyed: KeyedMachine, before: SizedState, keys: Keyspace) -> SizedState:
-    """Return the state and its size after commands have run in *keys*, starting from *before*."""
+    """
+    Return the new state with its size, once commands have run in the working copy *keys*.
+
+    *before* is the state from which the copy was made.
+    """
     entries = keys.finish()
     if entries is None:
         return before
     after = keyed.state_of(entries)
     if keys.notable is None or after is not entries:
-        # If the register machine holds only one value, its state is that value and not a Map. When
-        # either the old or the new state has that form, the size is measured from scratch.
+        # The size cannot be updated incrementally if the old or the new state is not a Map, so
+        # measure it from scratch. This happens in the state machine called "register": while it
+        # holds only one value, its state is that bare value.
         return before if after is before.state else sized_state_of(after)
     era = keys.new_era or before.era
     return SizedState(
@@ -490,14 +523,16 @@ def apply_within(
     ran: Keyspace | None = None,
 ) -> Application:
     """
-    Apply *command* at *time* to the state *before*, unless that exceeds the quota.
+    Apply *command* to the state *before*, unless the new state would exceed the storage quota.
 
-    A *quota_mib* of 0 means no quota. A transaction is refused as a whole, whereas each command of
-    a pipeline is refused or applied by itself. A bug in a command likewise fails a whole
-    transaction, but only that one command of a pipeline.
+    *quota_mib* is the quota in MiB, or 0 for no quota. *time* is when the command runs.
 
-    If *command* holds the writes of a script that ran at this server, *ran* may be the script's
-    keyspace, which saves running the writes again.
+    A transaction is refused as a whole, whereas each command of a pipeline is refused or applied by
+    itself. Likewise, a bug in one command fails a whole transaction, but in a pipeline it fails
+    only that command.
+
+    If *command* holds the writes of a script that ran on this server, the caller may pass the
+    script's working copy of the state as *ran*. The writes are then not run again.
     """
     try:
         if application := _applied_whole(quota_mib, machine, before, command, time, ran):
@@ -543,10 +578,11 @@ def _applied_whole(
     if keys is None or machine.version < FOURTH_VERSION:
         fits = after.bytes - before.bytes <= max(0, free_bytes)
     else:
-        # A pipeline must stay within the quota after each of its commands, so its peak growth
-        # counts. Any other request must be within the quota only at its end. ENTRY_BYTES is a
-        # margin for the register machine, whose state grows by that much when a second key turns it
-        # from a single value into a Map.
+        # A pipeline must be within the quota after each of its commands, so check its peak growth.
+        # Any other request need only be within the quota at its end.
+        #
+        # ENTRY_BYTES is a margin for the state machine called "register". Its state grows by that
+        # much when a second key is added, because the state changes from a bare value into a Map.
         fits = keys.peak + ENTRY_BYTES <= free_bytes or (
             command[0] != PIPELINE
             and after.bytes - before.bytes - keys.exempt <= max(0, free_bytes)
@@ -563,10 +599,10 @@ def _applied_whole(
 
 def _exceeds_by_guess(machine: StateMachine, pipeline: Command, free_bytes: float) -> bool:
     """
-    Tell whether *pipeline* is refused without being run, because it might exceed the quota.
+    Tell whether to refuse *pipeline* without running it, on an estimate that it exceeds the quota.
 
-    Such an estimate is used only in two cases: in the oldest versions of the machine, which do not
-    measure growth while commands run, and for an invalid pipeline.
+    The estimate is used in only two cases: for an invalid pipeline, and in the oldest versions of
+    the state machine, which do not measure the state's growth while commands run.
     """
     return earlier.exceeds_by_padding(pipeline, free_bytes) and (
         not is_bounded(machine) or machine.refusal(pipeline) is not None
@@ -575,9 +611,10 @@ def _exceeds_by_guess(machine: StateMachine, pipeline: Command, free_bytes: floa
 
 def _announced(machine: KeyedMachine, state: State, transaction: Command) -> Iterator[Change]:
     """
-    Yield the extra notifications for watching clients that *transaction* causes.
+    Yield the notifications that *transaction* sends to clients, apart from changes of values.
 
-    They depend on the state after each command, so the commands are applied again one by one.
+    For example, releasing a lock notifies its next holder. The notifications depend on the state
+    after each command, so the commands are applied again, one by one.
     """
     conditions, commands = parts_of(transaction)
     if not ANNOUNCING.isdisjoint(map(itemgetter(0), commands)):
@@ -702,7 +739,7 @@ class Pipelined(StateMachine):
     def apply_all(
         self, state: State, commands: Iterable[Command]
     ) -> tuple[State, tuple[Result, ...]]:
-        """Apply *commands*, using the fast path of *machine* if none is a pipeline."""
+        """Apply *commands*; if they include no pipeline, let the wrapped machine apply them all."""
         commands = tuple(commands)
         if self._names.isdisjoint(map(itemgetter(0), commands)):
             return self.machine.apply_all(state, commands)
@@ -710,7 +747,11 @@ class Pipelined(StateMachine):
 
     @override
     def bounded(self, command: Command, bytes_max: int) -> Command:
-        """Return *command*, or each command in it, with the limit *bytes_max* on its values."""
+        """
+        Return *command* with *bytes_max* added as the limit on the size of values that it builds.
+
+        For a pipeline or transaction, this is done to each command in it.
+        """
         if command[0] not in self._names:
             return self.machine.bounded(command, bytes_max)
         return each_in(command, lambda one: self.machine.bounded(one, bytes_max))
@@ -767,8 +808,8 @@ class Pipelined(StateMachine):
         if command[0] not in self._names:
             return self.machine.changes(before, after, command)
         machine, commands = self.machine, commands_of(command)
-        # Drop repetitions of a command without keys on the same database, so that a thousand
-        # FLUSHDBs cost no more than one.
+        # Commands that name no keys are compared only once for each name and database, so that a
+        # thousand FLUSHDBs cost no more than one.
         distinct = {
             one if machine.keys(one) else (one[0], untagged(one)[1]): one for one in commands
         }.values()

@@ -29,7 +29,7 @@ from multipaxos.machines.state_machine import (
 )
 
 INTEGER_LIMIT = 2**63
-"""The exclusive upper limit of integers in states and results, which are signed 64-bit numbers."""
+"""The exclusive upper limit on integers in a state or result: they must fit in 64 signed bits."""
 STATE_DEPTH_MAX = 64
 """The maximum nesting of tuples and Maps in a state."""
 TRACEBACKS_REMEMBERED = 100
@@ -42,20 +42,24 @@ _ABSENT = object()
 
 class GuardedMachine(StateMachine):
     """
-    Wraps a user's *machine*, and enforces the requirements for state machines.
+    Wraps a user's *machine*, and checks that it follows the rules for state machines.
 
-    A failure that depends on the server, such as running out of memory, does not become a result:
-    it stops that server. Which commands are reads, and which keys they name, is taken from the
-    machine's ``forms`` alone. If the machine sets ``is_keyed``, each command is checked to change
-    only the keys that it names, because the storage saves only those.
+    If the machine fails, the command gets an error result. But a failure that need not happen on
+    every server, such as running out of memory, stops the server on which it happens.
+
+    The wrapper does not ask the machine's methods whether a command is a read, or which keys it
+    names. It looks both up in ``forms``, the machine's table of command syntax.
+
+    If the machine sets ``is_keyed``, the wrapper checks that each command changes only the keys
+    that it names, because only those keys are saved to disk.
     """
 
     def __init__(self, machine: StateMachine, tell: Callable[[str], None] | None = None) -> None:
         """
-        Wrap *machine*, and call *tell* with the traceback of each exception that it raises.
+        Wrap *machine*. When the machine raises an exception, *tell* is called with the traceback.
 
-        An exception's text and traceback cannot be part of the command's result: they may differ
-        between servers, and results must not.
+        An exception's text and traceback cannot be part of the command's result, because they may
+        differ between servers, and all servers must get the same result.
         """
         self.machine = machine
         self._tell = tell and lru_cache(TRACEBACKS_REMEMBERED)(tell)
@@ -126,14 +130,22 @@ class GuardedMachine(StateMachine):
 
     @override
     def bounded(self, command: Command, bytes_max: int) -> Command:
-        """Let the machine add its size limit to *command*; if it fails, return *command*."""
+        """
+        Ask the machine to add *bytes_max*, the limit on the size of values, to *command*.
+
+        If the machine fails, return *command* unchanged.
+        """
         return self._guarded(
             lambda: self.machine.bounded(command, bytes_max), is_good=_is_command, otherwise=command
         )
 
     @override
     def can_wait(self, state: State, command: Command) -> bool:
-        """Ask the machine whether *command* may be delayed; False if it is unknown or on error."""
+        """
+        Ask the machine whether *command* may be delayed.
+
+        Return False if the machine does not know the command, or raises an exception.
+        """
         return self._guarded(
             lambda: command[0] in self.forms and bool(self.machine.can_wait(state, command)),
             is_good=bool,
@@ -142,7 +154,11 @@ class GuardedMachine(StateMachine):
 
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
-        """Ask the machine what has changed; report the whole state as changed if it fails."""
+        """
+        Ask the machine what *command* has changed.
+
+        If the machine fails to answer, report any difference as a change of the whole state.
+        """
         return self._guarded(
             lambda: tuple(self.machine.changes(before, after, command)),
             is_good=_are_changes,
@@ -151,7 +167,7 @@ class GuardedMachine(StateMachine):
 
     @override
     def summary(self, state: State) -> str | None:
-        """Ask the machine to describe *state*; return the machine's kind if it fails."""
+        """Ask the machine to describe *state*. If the machine fails, return its name (``kind``)."""
         kind: str | None = self.kind
         return self._guarded(
             lambda: self.machine.summary(state), is_good=_is_text_or_none, otherwise=kind
@@ -187,9 +203,9 @@ class GuardedMachine(StateMachine):
 
 def traceback_of(error: BaseException) -> str:
     """
-    Return the traceback of *error* as text, with control characters escaped.
+    Return the traceback of *error* as text.
 
-    The exception's message may quote what a client has sent.
+    Control characters are escaped, because the exception's message may quote a client's input.
     """
     text = "".join(format_exception(error)).rstrip()
     return "".join(one if one.isprintable() or one == "\n" else ascii(one)[1:-1] for one in text)

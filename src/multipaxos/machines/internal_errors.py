@@ -1,10 +1,13 @@
 """
 Limits the damage of our own bugs: an unexpected exception fails one request, not the server.
 
-States are immutable, so discarding the working copy of a failed request undoes all that it did.
-Commands are pure functions, so all servers of one release fail alike, and the failure is a result
-that they agree on. If a later release turns such a failure into a success, replaying the log would
-give another state. So that fix needs a new version of the state machine, like any other change.
+States are immutable, and a request changes only a working copy. So discarding that copy undoes all
+that a failed request did. Commands are pure functions, so all servers that run the same release
+fail in the same way, and they agree on the error result.
+
+Fixing such a bug turns a failure into a success, so replaying the replicated log would then give a
+different state. The fix therefore needs a new version of the state machine, like any other change
+of behaviour.
 """
 
 from collections.abc import Callable, Iterator
@@ -30,10 +33,10 @@ process.
 
 def contain(error: Exception) -> Failure:
     """
-    Report *error* to the observers, and return the result for the request that raised it.
+    Report *error* to the observers, and return the error result for the failed request.
 
-    A MemoryError is raised again, and halts the server. The exceptions by which a server interrupts
-    a command on purpose are raised again too.
+    Three exceptions are not handled, but raised again. MemoryError halts the server. TooCostlyError
+    and AbandonedError are not bugs: a server raises them to interrupt a command on purpose.
     """
     if isinstance(error, MemoryError | TooCostlyError | AbandonedError):
         raise error

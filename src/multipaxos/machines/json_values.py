@@ -13,7 +13,7 @@ FINGERPRINT_DIGITS = 32
 
 
 def result_to_plain(result: Result) -> Any:
-    """Return *result* as a JSON value; a Failure is an object with an ``error``."""
+    """Return *result* as a JSON value. A Failure becomes ``{"error": text}``."""
     match result:
         case Failure(text=text):
             return {"error": text}
@@ -25,10 +25,10 @@ def result_to_plain(result: Result) -> Any:
 
 def result_from_plain(value: Any, *, depth: int = RESULT_DEPTH_MAX + 1) -> Result:
     """
-    Invert :func:`result_to_plain`; ValueError if *value* is not a valid result.
+    Invert :func:`result_to_plain`; raise ValueError if *value* is not a valid result.
 
-    Lists may nest at most *depth* levels, because the input is untrusted. The default allows one
-    extra level for a pipeline.
+    Lists may nest at most *depth* levels, because the input is untrusted. The default is one more
+    than the limit for a command's result, because a pipeline wraps its commands' results in a list.
     """
     match value:
         case {"error": str(text)} if len(value) == 1:

@@ -1,8 +1,9 @@
 """
-The base class of the built-in state machines, which runs the declared Redis commands.
+The base class of the built-in state machines, which run Redis commands.
 
-Both built-in machines derive from it: the *dictionary*, and the *register*, which also has one
-value that needs no key. Commands run in a *keyspace*, which is a working copy of the state.
+There are two built-in machines. The *dictionary* stores values by key. The *register* does the
+same, and also has one value that clients can access without naming a key. Commands run in a
+*keyspace*, which is a working copy of the state.
 
 Before a server puts a client's command into the replicated log, it may append two words (arguments)
 that no client can send: the server's limit on the size of values, and then the *tag* that names the
@@ -74,7 +75,7 @@ from multipaxos.machines.versions import earlier
 from multipaxos.machines.versions.conversions import converted
 
 COMMANDS: Commands = table.COMMANDS
-"""The commands of the newest version, by name."""
+"""The commands of the newest version of the built-in state machines, by name."""
 
 WALKING = frozenset(name for name, declared in COMMANDS.items() if declared.walks)
 """The names of the commands that visit all keys, such as KEYS and SCAN."""
@@ -85,7 +86,11 @@ HEAVY = frozenset(name for name, declared in COMMANDS.items() if not declared.is
 CLEARING = frozenset(name for name, declared in COMMANDS.items() if declared.clears)
 """The names of the commands that change keys without naming them, such as FLUSHDB."""
 ANNOUNCING = frozenset(name for name, declared in COMMANDS.items() if declared.announces)
-"""The names of the commands that notify watching clients of more than the keys that they change."""
+"""
+The names of the commands that send clients a notification besides reporting changed values.
+
+For example, UNLOCK notifies the lock's next holder.
+"""
 TAKING = frozenset(name for name, declared in COMMANDS.items() if declared.returns_old)
 """The names of the commands that return a value that they remove or replace, such as LPOP."""
 DRAWN = frozenset(name for name, declared in COMMANDS.items() if declared.syntax.draws)
@@ -97,13 +102,17 @@ _ON_TREES = frozenset(
     if declared.is_light
 )
 """
-The names of the cheap commands on collections. They access their keys only through the B+ trees in
-which collections are stored, so a series of them can keep those trees open.
+The names of the cheap commands on collections (hashes, lists, sets, sorted sets and streams).
+
+Each collection is stored as a B+ tree, and these commands access the state only through those
+trees. So consecutive commands can share a loaded tree, which is written back once after the last.
 """
 OPEN_TREES_COMMANDS_MIN = 3
 """
-The minimum number of consecutive commands on collections for which the collections' trees are kept
-open. The trees are then stored once at the end, and not after each command.
+The minimum length of a series of commands on collections for which write-back is deferred.
+
+In such a series, each collection's B+ tree stays loaded ("open"). It is written back to the state
+once at the end, and not after each command.
 """
 _last = itemgetter(-1)
 
@@ -112,13 +121,13 @@ def declared_in(machine: StateMachine) -> Commands:
     """
     Return the declarations of those built-in commands that *machine* has.
 
-    A command of a user's machine does not count just because it has the same name.
+    If a user's machine defines its own command under a built-in name, that name is left out.
     """
     return {name: one for name, one in COMMANDS.items() if machine.forms.get(name) is one.form}
 
 
 class KeyedMachine(StateMachine):
-    """A state machine that runs declared Redis commands on a keyspace."""
+    """A state machine that stores values by key, and runs the Redis commands in ``commands``."""
 
     is_keyed = True
     keeps_time = True
@@ -148,12 +157,12 @@ class KeyedMachine(StateMachine):
             cls.commands, cls.coding = earlier.VERSIONS[cls.version - 1]
             cls.forms = cls.forms_of(cls.commands)
         elif any(cls.commands is one.commands for one in earlier.VERSIONS[THIRD_VERSION - 1 :]):
-            # A user's subclass keeps the behaviour of our third release. Its version number does
-            # not rise when we change a command, so the servers would have no way to switch to the
-            # new behaviour together.
+            # A user's subclass keeps the behaviour of our third release. The subclass has its own
+            # version number, which does not rise when we change a command. So the servers would
+            # have no way to switch to the new behaviour together.
             ours = cls.commands
             inherited = {name for name in ours if cls.forms.get(name) is ours[name].form}
-            # That release has no collections, so their commands are removed.
+            # Our third release had no collections, so remove the commands on collections.
             unknown = inherited - earlier.FIFTH.keys()
             cls.forms = {name: form for name, form in cls.forms.items() if name not in unknown}
             new = {name: one for name, one in ours.items() if name in inherited - unknown}
@@ -162,9 +171,10 @@ class KeyedMachine(StateMachine):
     @classmethod
     def succeed(cls, known: "type[StateMachine]") -> None:
         """
-        Create a class for each version between the class *known* and this newest one.
+        Create the classes for the machine's versions that have no hand-written class.
 
-        The attribute ``earlier`` of each class refers to the class of the previous version.
+        These are the versions after that of *known* and before that of *cls*, the newest. The
+        attribute ``earlier`` of each class is set to the class of the previous version.
         """
         for version in range(known.version + 1, cls.version):
             fields = {"version": version, "earlier": known, "__module__": cls.__module__}
@@ -188,7 +198,11 @@ class KeyedMachine(StateMachine):
         return entries
 
     def with_key(self, command: Command) -> Command:
-        """Return *command* with its key. Only the register lets a client leave that out."""
+        """
+        Return *command* with its key filled in, if the client has omitted the key.
+
+        Only the Register subclass lets a client omit the key, so here there is nothing to do.
+        """
         return command
 
     # -- the words that a server appends: the limit on values, then the database's tag -------------
@@ -198,9 +212,10 @@ class KeyedMachine(StateMachine):
 
     def _as_declared(self, command: Command) -> tuple[Command, int | None]:
         """
-        Return *command* as its usage line shows it, and its limit on values if it has one.
+        Return *command* in its documented syntax, and its limit on the size of values (or None).
 
-        This removes the words that a server has appended, and adds a register's missing key.
+        A server may have appended that limit and a database marker to the command. Both are
+        removed. If the client has omitted the key, as the Register subclass allows, it is added.
         """
         limit = None
         if self._takes_limit and command[-1].startswith((LIMIT, TAG)):
@@ -209,7 +224,11 @@ class KeyedMachine(StateMachine):
 
     @override
     def keys(self, command: Command) -> tuple[str, ...]:
-        """Return the keys that *command* names, each once, with its database's tag in front."""
+        """
+        Return the keys that *command* names, each once.
+
+        A key outside database 0 is returned with a prefix (a "tag") that identifies its database.
+        """
         command, database = self._untagged(command)
         command, _ = self._as_declared(command)
         keys, declared = super().keys(command), self.commands.get(command[0])
@@ -274,7 +293,11 @@ class KeyedMachine(StateMachine):
 
     @override
     def bounded(self, command: Command, bytes_max: int) -> Command:
-        """Add the limit *bytes_max* on the size of values to *command*, if it can grow a value."""
+        """
+        Return *command* with *bytes_max* added as the limit on the size of values.
+
+        A command that cannot make a value grow is returned unchanged.
+        """
         declared = self.commands.get(command[0])
         if declared is None or not declared.builds:
             return command
@@ -291,7 +314,11 @@ class KeyedMachine(StateMachine):
 
     @override
     def can_wait(self, state: State, command: Command) -> bool:
-        """Tell whether *command* asks for a lock that is held, so its client must wait anyway."""
+        """
+        Tell whether *command* may be delayed briefly, because it asks for a lock that is held.
+
+        The delay does no harm, since the client has to wait for the lock in any case.
+        """
         declared = self.commands.get(command[0])
         if declared is None or declared.waits is None or not self.is_built_in:
             return False
@@ -314,9 +341,9 @@ class KeyedMachine(StateMachine):
 
     def keyspace_of(self, state: State, sized: SizedState | None = None) -> Keyspace:
         """
-        Return a keyspace in which commands can change a copy of *state*.
+        Return a working copy of *state*, which commands can change.
 
-        *sized* gives the size of that state, if it is known.
+        If the size of *state* is already known, the caller passes it in *sized*.
         """
         return Keyspace(state, self.time, self.coding, sized)
 
@@ -327,7 +354,7 @@ class KeyedMachine(StateMachine):
 
     def result_in(self, keys: Keyspace, command: Command) -> Result:
         """
-        Run *command* in *keys*, and return its result.
+        Run *command* in *keys*, a working copy of the state, and return the command's result.
 
         Every command passes through here, whether it comes alone, in a pipeline or from a script.
         """
@@ -342,8 +369,8 @@ class KeyedMachine(StateMachine):
                 if declared is not None and declared.is_as_declared(command):
                     return declared.run(keys, command)
                 return self._parse_and_run(keys, command)
-            # Most commands need no parser. The arguments are passed one by one, because a call with
-            # *arguments would take twice as long.
+            # Most commands have just a key, or a key and a value, and so need no parsing. The two
+            # calls are written out, because unpacking the arguments with * takes twice as long.
             function: Callable[..., Result] = declared.function
             if words == KEY_AND_VALUE:
                 return function(keys, command[1], command[2])
@@ -352,7 +379,7 @@ class KeyedMachine(StateMachine):
             return Failure(str(error))
 
     def results_in(self, keys: Keyspace, commands: Iterable[Command]) -> list[Result]:
-        """Run *commands* in *keys*, and return their results."""
+        """Run *commands* in *keys*, a working copy of the state, and return their results."""
         commands = tuple(commands)
         has_tags = any(map(str.startswith, map(_last, commands), repeat(TAG)))
         if not (has_tags and self.coding.has_databases):
@@ -383,10 +410,11 @@ class KeyedMachine(StateMachine):
         self, keys: Keyspace, commands: Iterable[Command]
     ) -> list[Result] | None:
         """
-        Run *commands* while their collections stay open, so that each is stored only once.
+        Run *commands*, and write each collection back to the state only once, at the end.
 
-        A single command cannot be undone in an open collection. So if one of them fails, undo them
-        all and return None; the caller then runs them one by one.
+        Until then, each collection's B+ tree stays loaded ("open"), and the changes of a single
+        command cannot be undone. So if any command fails, undo all the commands and return None.
+        The caller then runs them one by one.
         """
         take_back, results = keys.checkpoint(), []
         keys.open_trees = {}
@@ -399,8 +427,9 @@ class KeyedMachine(StateMachine):
             for tree in keys.open_trees.values():
                 tree.store()
         except Exception as error:  # noqa: BLE001 - it is contained
-            # The caller retries the commands one by one. That matters for a script's writes: they
-            # succeeded one by one at the server that ran the script, so they must succeed here too.
+            # Undo everything, so that the caller retries the commands one by one. The retry matters
+            # if the commands are a script's writes. They have already succeeded one by one on the
+            # server that ran the script, so they must succeed on this server too.
             contain_in_link(error)
             take_back()
             return None
@@ -436,7 +465,11 @@ class KeyedMachine(StateMachine):
     def apply_all(
         self, state: State, commands: Iterable[Command]
     ) -> tuple[State, tuple[Result, ...]]:
-        """Apply *commands* in one keyspace, or one by one if a subclass overrides apply()."""
+        """
+        Apply all *commands* to a single working copy of *state*.
+
+        If a subclass overrides :meth:`apply`, call that method for each command instead.
+        """
         if type(self).apply is not KeyedMachine.apply:
             return super().apply_all(state, commands)
         keys, commands = self.keyspace_of(state), tuple(commands)
@@ -457,7 +490,11 @@ class KeyedMachine(StateMachine):
 
     @override
     def upgraded_from(self, version: int, state: State) -> State:
-        """Convert *state* from *version* directly, which is quicker than version by version."""
+        """
+        Convert *state* from an older *version* of the machine to this one.
+
+        A built-in machine converts in one pass, which is quicker than one version at a time.
+        """
         convert = self._converted if self.is_ours else super().upgraded_from
         return convert(version, state)
 
@@ -494,9 +531,10 @@ class KeyedMachine(StateMachine):
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """
-        Return (key, new value) for each key that *command* changed, for watching clients.
+        Return (key, new value) for each key that *command* changed.
 
-        The result ends with any extra notifications from :meth:`announcements`.
+        These pairs are sent to the clients that have subscribed to changes. Any extra notifications
+        from :meth:`announcements` are appended to them.
         """
         found = self.differences(before, after, command)
         return found + self.announcements(before, after, command) if found else found
@@ -512,7 +550,8 @@ class KeyedMachine(StateMachine):
         found, heads = [], self.coding.heads
         for key in keys:
             old, new = text_at(0, before.get(key)), text_at(0, after.get(key))
-            # Watching clients see only strings, so a key that holds a collection counts as missing.
+            # Only string values are reported to clients that subscribe to changes. So treat a key
+            # that holds a collection as missing.
             old = None if old and old.startswith(heads) else old
             new = None if new and new.startswith(heads) else new
             if old != new:
@@ -521,7 +560,7 @@ class KeyedMachine(StateMachine):
 
     def announcements(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """
-        Return the notifications that *command* sends to watching clients besides its changes.
+        Return the notifications that *command* sends to clients, apart from changes of values.
 
         For example, releasing a lock notifies its next holder.
         """
@@ -534,12 +573,18 @@ class KeyedMachine(StateMachine):
             told = declared.announces(before, after, command, self.coding)
         except Exception as error:  # noqa: BLE001 - it is contained
             contain(error)
-            return ()  # The command stays applied, and watchers still get its changes.
+            # Only the extra notifications are lost. The command stays applied, and the values that
+            # it changed are still reported to clients.
+            return ()
         return tuple([(stored_name(database, key or ""), value) for key, value in told])
 
     @override
     def ends(self, state: State, keys: Iterable[str] | None = None) -> Sequence[End]:
-        """Return (expiry time, key) for each of *keys* that expires; for all keys if None."""
+        """
+        Return (expiry time, key) for each key in *keys* that has an expiry.
+
+        If *keys* is None, look at all keys of *state*.
+        """
         if not isinstance(state, Map):
             return ()
         if not others_in(state):

@@ -53,8 +53,9 @@ def pieces_with_quotes(text: bytes) -> Iterator[bytes]:
     """
     Yield slices of the JSON *text* that together contain all its quotation marks.
 
-    The middle of each long string is skipped. Finding the next quotation mark is ten times as fast
-    as searching for the separator between two words.
+    This lets the caller count the separators between words without searching all of *text*. The
+    middle of each long string is skipped by finding the next quotation mark, which is ten times as
+    fast as searching for a separator.
     """
     end = 0
     while (start := text.find(b'"', end)) >= 0:

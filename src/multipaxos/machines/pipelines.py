@@ -41,55 +41,58 @@ TRANSACTION = "TRANSACTION"
 """The first word of a pipeline that begins with conditions, and runs only if they all hold."""
 EXPECT = "EXPECT"
 """
-The first word of the condition that a read has a certain result.
+The first word of a transaction's condition that compares a read's result with an expected result.
 
-The next word is the hash of that result, and the words of the read follow.
+The second word is the hash of the expected result. The remaining words are the read command.
 """
 WATCHED = "WATCHED"
 """
-The first word of the condition that a key has a certain value.
+The first word of a transaction's condition that compares a key's value with an expected value.
 
-The key and the value follow; without a value, the key must be missing.
+The key and the expected value follow. If the value is omitted, the key must not exist.
 """
 AT = "AT"
 """
-The first word of a pseudo-condition that sets the time at which the transaction's commands run.
+The first word of a pseudo-condition that tells a transaction's commands what the current time is.
 
-It is used to repeat a script's commands at the time at which the script first ran them.
+When a script's commands are run again, this makes them see the same time as in the first run.
 """
 REPLY = "REPLY"
 """
 The first word of a pseudo-condition that marks a transaction's commands as the writes of a script.
 
-This condition comes first in its transaction, and its further words are the script's result.
+The remaining words of the condition hold the script's result. It is always the first condition of
+its transaction.
 """
 UNWRITTEN = "UNWRITTEN"
 """
-The first word of the condition that implements WATCH: no watched key was written after a certain
-link.
+The first word of the condition that implements WATCH.
 
-This condition comes first in its transaction, and the link's number and the keys follow. Only the
-proposer can check it, and does so before it puts the transaction into a link. So when a link is
-applied, the condition always counts as true: see :mod:`multipaxos.chain.watches`.
+The number of a log entry and the watched keys follow. The condition requires that none of the keys
+was written after that entry. It is always the first condition of its transaction.
+
+Only the server that adds the transaction to the replicated log can check the condition, and it does
+so beforehand. So when a transaction from the log is applied, the condition always counts as true:
+see :mod:`multipaxos.chain.watches`.
 """
 WRITTEN = "WRITTEN"
 """The name of a condition that never holds. It records that a watched key was written."""
 ABORTED = TRANSACTION, "1", WRITTEN
 """
-The empty, failing transaction that the proposer puts into a link in place of a transaction whose
-WATCH has failed.
+A transaction that has no commands and always fails.
+
+If a watched key was written, the server logs this in place of the client's transaction.
 """
 PRESENT = "PRESENT"
-"""
-The name of a command like EXISTS, whose keys may be in different databases.
-"""
+"""The name of an internal variant of EXISTS that accepts keys from several databases at once."""
 CONDITIONS = frozenset({EXPECT, WATCHED, AT, REPLY, UNWRITTEN, WRITTEN})
 SCRIPT = "SCRIPT"
 """
 The first word of a request to run a script.
 
-No state machine ever sees such a request. The proposer runs the script, and replaces the request by
-a transaction with the script's writes and its result (see :data:`REPLY`).
+No state machine ever sees such a request. One server runs the script, and adds a transaction to the
+replicated log in place of the request. That transaction holds the script's writes and its result
+(see :data:`REPLY`).
 """
 NAMES = frozenset({PIPELINE, READS, TRANSACTION})
 """The first words of all pipelines. No built-in state machine has commands of these names."""
@@ -98,8 +101,9 @@ PIPELINE_COMMANDS_MAX = 128
 """The maximum number of commands that a server combines into one pipeline."""
 PIPELINE_CHARACTERS_MAX = 16 * 1024
 """
-The approximate limit on the characters of a pipeline that a server forms, not counting its first
-command.
+The approximate limit on the number of characters in a pipeline that a server forms.
+
+The first command is always included, even if it alone exceeds the limit.
 """
 
 TOGETHER = "TOGETHER"
@@ -131,21 +135,22 @@ class Parts(NamedTuple):
 
 
 class Watch(NamedTuple):
-    """The condition :data:`UNWRITTEN`, parsed."""
+    """What a transaction watches: the keys given to WATCH, and since which log entry."""
 
     link: int
-    """The number of the link after which the keys must not have been written."""
+    """The number of an entry in the replicated log. Any later write to the keys fails the WATCH."""
     names: Command
     """The watched keys, each with the prefix of its database."""
 
 
 class LongRequest(Measured):
     """
-    A long command, pipeline or script request that a background thread unpacked and measured.
+    A long request (a command, pipeline or script) with its size and its parts already computed.
 
-    The event loop then need not do that work. The object equals the plain tuple of its words, and
-    has the same effect on the state. But servers recognize its type, and keep such a request from
-    delaying others, for example by saving it in the background.
+    A background thread computes them, so that the event loop does not have to. The object equals
+    the plain tuple of its words, and has the same effect on the state. But servers check for this
+    class, and take care that such a request does not delay others. For example, they write it to
+    disk in the background.
     """
 
     def __init__(self, _words: Iterable[str]) -> None:
@@ -170,8 +175,8 @@ def measured(command: Command, machine: StateMachine | None = None) -> Command:
     """
     Return *command* as a :class:`LongRequest` if it is long and well-formed, or else unchanged.
 
-    If a built-in *machine* is given and the request is a write, its keys are also computed now and
-    cached in the LongRequest.
+    If *machine* is one of the built-in state machines and *command* is a write, also compute the
+    keys that *command* names, and cache them in the LongRequest.
     """
     if len(command) <= LONG_WORDS and sum(map(len, command)) <= LONG_CHARACTERS:
         return command
@@ -196,9 +201,9 @@ def names_in(command: Command) -> Collection[str]:
 
 def pack(commands: Sequence[Command], *, reads: bool) -> Command:
     """
-    Pack *commands* into one, each preceded by its word count.
+    Pack *commands* into one flat tuple, in which each command is preceded by its word count.
 
-    *reads* says that all of them are reads.
+    Pass ``reads=True`` if all the commands are read-only.
 
     >>> pack([("SET", "a", "1"), ("GET", "a")], reads=False)
     ('PIPELINE', '3', 'SET', 'a', '1', '2', 'GET', 'a')
@@ -213,13 +218,15 @@ def _packed(name: str, commands: Iterable[Command]) -> Command:
             yield (str(len(command)),)
             yield command
 
-    # No list is built on the way: with millions of words, it would take long to copy and to free.
+    # Avoid an intermediate list: with millions of words, it would take long to copy and to free.
     return tuple(chain.from_iterable(pieces()))
 
 
 def pack_transaction(watched: Mapping[str, str | None], commands: Sequence[Command]) -> Command:
     """
-    Pack *commands* into one that runs only if each *watched* key still has its value.
+    Pack *commands* into a transaction that runs only if certain keys have the expected values.
+
+    *watched* maps each of those keys to its expected value, or to None if it must not exist.
 
     >>> pack_transaction({"a": "1", "b": None}, [("INCR", "a")])
     ('TRANSACTION', '3', 'WATCHED', 'a', '1', '2', 'WATCHED', 'b', '2', 'INCR', 'a')
@@ -238,10 +245,10 @@ def pack_conditional(conditions: Iterable[Command], commands: Sequence[Command])
 
 def expect(read: Command, result: Result) -> Command:
     """
-    Return the condition that *read* still has this *result*.
+    Return a condition for a transaction: the command *read* must still return *result*.
 
-    The condition holds only a hash of the result. It needs a machine for which
-    :func:`knows_fingerprints` is true.
+    Only a hash of the result is stored in the condition. Use this only with a state machine for
+    which :func:`knows_fingerprints` is true.
     """
     return (EXPECT, fingerprint(result), *read)
 
@@ -253,9 +260,9 @@ def expect_value(key: str, text: str | None) -> Command:
 
 def expect_unwritten(link: int, names: Iterable[str]) -> Command:
     """
-    Return the condition that no key in *names* was written after the link numbered *link*.
+    Return a condition for a transaction: no key in *names* was written after a given log entry.
 
-    Each name includes the prefix of its database.
+    *link* is the number of that entry. Each key in *names* includes the prefix of its database.
     """
     return UNWRITTEN, str(link), *names
 
@@ -277,7 +284,9 @@ def first_condition_of(request: Command) -> str | None:
 
 def watch_in(request: Command) -> Watch | None:
     """
-    Return the keys that the valid *request* watches, and since which link; None without a WATCH.
+    Return the keys that *request* watches, and the number of the log entry where the watch began.
+
+    Return None if the request has no WATCH. The request must be well-formed.
 
     >>> watch_in(pack_conditional([expect_unwritten(7, ["a", "b"])], [("INCR", "a")]))
     Watch(link=7, names=('a', 'b'))
@@ -286,7 +295,7 @@ def watch_in(request: Command) -> Watch | None:
 
 
 def effects_of(result: Command, writes: Sequence[Command]) -> Command:
-    """Return the transaction that applies a script's *writes*, and has this *result*."""
+    """Pack a script's *writes* and its *result* into one transaction."""
     return pack_conditional([(REPLY, *result)], writes)
 
 
@@ -372,18 +381,19 @@ def read_of(condition: Command) -> Command:
     For the condition AT, which depends on no key, return the empty tuple.
     """
     if condition[0] == UNWRITTEN:
-        # End with a word that has no effect (the default limit on values), so that no key comes
-        # last. An empty key consists of only its database's prefix, and as the last word, that
-        # prefix would select the database for the whole command.
+        # A key must not be the command's last word. Each key here begins with its database's
+        # prefix, so an empty key is just that prefix. A prefix as the last word would be taken to
+        # select the database for the whole command. So append a word that has no effect: one that
+        # sets the size limit for values to its default.
         return PRESENT, *condition[2:], f"{LIMIT}{VALUE_BYTES_DEFAULT}"
     return ("GET", *condition[1:2]) if condition[0] == WATCHED else condition[2:]
 
 
 def each_in(pipeline: Command, change: Callable[[Command], Command]) -> Command:
     """
-    Return *pipeline* with *change* applied to each command, but not to its conditions.
+    Return a copy of *pipeline* in which each command is replaced by ``change(command)``.
 
-    A malformed pipeline is returned unchanged.
+    A transaction's conditions stay as they are. A malformed pipeline is returned unchanged.
     """
     conditions, commands = parts_of(pipeline)
     if commands == (pipeline,):
@@ -392,20 +402,25 @@ def each_in(pipeline: Command, change: Callable[[Command], Command]) -> Command:
 
 
 def knows_watches(machine: StateMachine) -> bool:
-    """Tell whether *machine* is of a version in which every proposer checks UNWRITTEN."""
+    """
+    Tell whether *machine* is new enough for :data:`UNWRITTEN`, the condition that implements WATCH.
+
+    With such a version, every server checks that condition before it logs a transaction.
+    """
     return machine.is_built_in and machine.version >= EIGHTH_VERSION
 
 
 def knows_effects(machine: StateMachine) -> bool:
-    """Tell whether *machine* accepts a script's writes as a transaction with a REPLY."""
+    """Tell whether *machine* accepts a transaction that holds a script's writes and its result."""
     return machine.is_built_in and machine.version >= SEVENTH_VERSION
 
 
 def knows_databases(machine: StateMachine) -> bool:
     """
-    Tell whether *machine* has several databases.
+    Tell whether *machine* supports several databases.
 
-    Any other machine would mistake the last word that selects a database for an argument.
+    A command selects its database with an extra word at its end. A machine without that support
+    would mistake the extra word for an argument.
     """
     return machine.is_built_in and machine.version >= SEVENTH_VERSION
 

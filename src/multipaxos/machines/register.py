@@ -1,4 +1,8 @@
-"""The register: a state machine with one value that needs no key, and further values by key."""
+"""
+The register: a state machine that stores one value, which clients get and set without a key.
+
+Its later versions also store ordinary keys with their values, as Redis does.
+"""
 
 from dataclasses import replace
 from typing import ClassVar
@@ -63,10 +67,10 @@ class FirstRegister(StateMachine):
 
 class Register(KeyedMachine):
     """
-    Stores one string, like the first register, and supports all dictionary commands.
+    Stores one string that needs no key, and also supports all the usual commands with keys.
 
-    Commands without a key use the empty key. While there is no other key, the state is just that
-    key's string, or None. Otherwise it is a Map of all keys.
+    A command without a key acts on the key ``""``. While no other key exists, the state is just the
+    string stored there, or None. Otherwise the state is a Map of all keys.
     """
 
     kind = "register"
@@ -76,7 +80,7 @@ class Register(KeyedMachine):
     @staticmethod
     @override
     def forms_of(commands: Commands) -> dict[str, CommandForm]:
-        """Return the syntax of *commands*, in which SET, GET and CAS may lack the key."""
+        """Return the syntax of each of *commands*, with the key optional for SET, GET and CAS."""
         forms = KeyedMachine.forms_of(commands)
         for name, bare in FirstRegister.forms.items():
             usage = forms[name].usage.replace("key", "[key]").replace("expected", "[expected]")
@@ -100,14 +104,18 @@ class Register(KeyedMachine):
 
     @override
     def differences(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
-        """Return the keys that *command* changed; None stands for the value without a key."""
+        """
+        Return a (key, new value) pair for each key that *command* changed.
+
+        The register's own value, which has no key, is reported with None as its key.
+        """
         return tuple(
             [(key or None, new) for key, new in super().differences(before, after, command)]
         )
 
     @override
     def summary(self, state: State) -> str | None:
-        """Return the value, or the number of keys."""
+        """Return the register's value if that is all that *state* holds; else a count of keys."""
         is_value = not isinstance(state, Map) and not (state or "").startswith(self.coding.heads)
         return state and as_text(state) if is_value else super().summary(state)
 
@@ -127,16 +135,20 @@ class ThirdRegister(Register):
 Register.succeed(ThirdRegister)
 
 _BARE = {"SET": 2, "GET": 1, "CAS": 3}
-"""For each command that may lack its key: the most words that it has in that form."""
+"""
+The commands whose key may be omitted, each with its maximum length when the key is omitted.
+
+The length is in words, and includes the command's name.
+"""
 
 
 def is_bare(command: Command) -> bool:
-    """Tell whether *command* concerns the value without a key."""
+    """Tell whether *command* is a SET, GET or CAS that omits the key."""
     return len(command) <= _BARE.get(command[0], 0)
 
 
 def with_key(command: Command) -> Command:
-    """Return *command* in the dictionary's form, with the empty key if it names none."""
+    """Return *command*, rewritten to use the key ``""`` if it is a keyless SET, GET or CAS."""
     if len(command) > _BARE.get(command[0], 0):
         return command
     name, *arguments = command

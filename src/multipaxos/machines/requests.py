@@ -30,27 +30,30 @@ from multipaxos.machines.texts.sizes import TOO_LARGE, characters_of, fits_messa
 
 RESULT_CHARACTERS_MAX = 1024
 """
-The longest result that a session normally remembers.
+The usual limit, in characters, on a result that the servers remember in case the client retries.
 
-Sessions must stay small compared with the state.
+The limit keeps the remembered results small compared with the state.
 """
 TAKEN_BYTES_MAX = 16 * 1024
 """
-The size limit, in bytes of JSON, for the result that a session remembers after a script, or after a
-command that removes data, such as LPOP.
+The size limit, in bytes of JSON, for remembering a result that the client could not read again.
 
-This limit is higher than the usual one, because the client cannot read a removed value again.
+The servers remember results in case a client retries. This limit applies to scripts, and to
+commands that remove data, such as LPOP. It is higher than the usual limit, because a removed value
+would otherwise be lost if the reply were lost.
 """
 PIPELINED_CHARACTERS_MAX = 64
 """
-The longest single result that a session remembers from a pipeline whose results are too long in
-total.
+The limit, in characters, on each result of a pipeline that the servers remember for a retry.
+
+It applies only if the pipeline's results are too long in total to be remembered in full.
 """
 PIPELINED_RESULTS_MAX = 128
 """
-The most commands that a pipeline may have for a session to remember its short results separately.
+The maximum number of commands in a pipeline whose results may be remembered in part.
 
-This matters only if the results are too long to be remembered all together.
+The servers remember results in case a client retries. If a pipeline's results are too long in
+total, only the short ones are remembered. If it also has more commands than this, none are.
 """
 
 
@@ -58,12 +61,20 @@ This matters only if the results are too long to be remembered all together.
 
 
 def is_evaluated(request: Command) -> bool:
-    """Tell whether *request* is a script, which the proposer runs and replaces by its writes."""
+    """
+    Tell whether *request* is a script.
+
+    A script is not replicated itself: one server runs it, and its writes are replicated.
+    """
     return request[0] == SCRIPT
 
 
 def needs_proposer(request: Command) -> bool:
-    """Tell whether the proposer must run the script in *request*, or check its watched keys."""
+    """
+    Tell whether a server must process *request* before adding it to the replicated log.
+
+    A script must be run first, and a transaction with WATCH must have its keys checked.
+    """
     return request[0] == SCRIPT or (
         request[0] == TRANSACTION and first_condition_of(request) == UNWRITTEN
     )
@@ -84,10 +95,10 @@ def aborted() -> Command:
 
 def needs_link(read: Command) -> bool:
     """
-    Tell whether *read* must be put into a link like a write, even by the leading server.
+    Tell whether *read* must go through the replicated log like a write, even on the leading server.
 
-    That is so if it reports a stream's idle times, because those must not decrease after a
-    failover. Only a link records the current time for all servers.
+    This is true of a read that reports a stream's idle times. Those must not decrease after a
+    failover, and only a log entry records the current time for all servers.
     """
     return tells_idle_times(read)
 
@@ -118,9 +129,10 @@ def has_separate_results(request: Command) -> bool:
 
 def is_kept_as_taken(machine: StateMachine, command: Command, result: Result) -> bool:
     """
-    Tell whether a session keeps the long *result* of a script or of a command such as a pop.
+    Tell whether the servers remember *result* for a retry, although it exceeds the usual limit.
 
-    The client could not get the removed data in any other way if the reply were lost.
+    They do so, up to a higher limit, for scripts and for commands that remove data, such as LPOP.
+    If the reply were lost, the client would have no other way to get the removed data.
     """
     return (
         machine.is_built_in
@@ -134,17 +146,17 @@ def kept_of(
     result: Result, command: Command, machine: StateMachine, charter: Charter | None, quota_mib: int
 ) -> Result:
     """
-    Return what a session keeps of a long *result*.
+    Return what the servers remember of a long *result*, in case the client retries.
 
-    That is usually just the marker TOO_LARGE. But the result of a pop may be kept whole, and a
-    pipeline's short results may be kept individually.
+    That is usually just the marker TOO_LARGE. But the result of a script, or of a command such as
+    LPOP, may be kept whole. For a pipeline, the short results may be kept individually.
     """
     if is_kept_as_taken(machine, command, result):
         return result
-    # Keep individual results only if all servers do so; older releases kept only the marker. For
-    # pipelines, they all do once the cluster has a charter (its replicated list of members and
-    # settings), which came with the same release. For transactions, they all do once it has a
-    # quota.
+    # Older releases kept only the marker TOO_LARGE. All servers must keep the same thing, so keep
+    # individual results only if the cluster is known to be new enough. For pipelines, the proof is
+    # that the cluster has a charter (its replicated list of members and settings), because both
+    # features came in the same release. For transactions, the proof is that it has a memory quota.
     is_pipeline = (command[0] == PIPELINE and charter is not None) or (
         command[0] == TRANSACTION and quota_mib > 0
     )

@@ -66,30 +66,42 @@ EXPIRED = "EXPIRED"
 
 THIRD_VERSION = 3
 """
-The version of the built-in machines that added the command FINGERPRINT, and that stores an absolute
-expiry time as the client gave it.
+The version number from which the built-in state machines have the command FINGERPRINT.
+
+From this version on, they also store an absolute expiry time exactly as the client gave it.
 """
 FOURTH_VERSION = 4
-"""The version that stores binary values in base64, and limits the work of one request."""
+"""
+The version number from which the built-in state machines store binary values in base64.
+
+From this version on, they also limit the estimated running time of one request.
+"""
 SIXTH_VERSION = 6
 """
-The version that added collections, and that keeps longer results of pops for clients' retries.
+The version number from which the built-in state machines support collections, such as lists.
+
+From this version on, the servers also remember longer results of commands such as LPOP, in case the
+client retries.
 """
 SEVENTH_VERSION = 7
 """
-The version that applies a script's writes together with its reply as one request.
+The version number from which a script's writes and its reply are replicated as one request.
 
-It also lets some requests exceed the quota.
+From this version on, the built-in state machines also let some requests exceed the memory quota.
 """
 EIGHTH_VERSION = 8
-"""The version in which the server that proposes a transaction checks its watched keys."""
+"""
+The version number of the built-in state machines from which WATCH is checked before replication.
+
+The server that adds a transaction to the log first checks that no watched key was written.
+"""
 
 NOTHING = "\1"
 """Stands for the value of a missing key when the state's checksum is computed."""
 
 DIGESTED_MAX = 512
 """
-The longest value that goes into the state's checksum in full.
+The maximum length, in characters, of a value that goes into the state's checksum in full.
 
 For a longer value, a built-in machine uses only its length and this many of its characters: half
 from its beginning, and half from its end.
@@ -123,9 +135,9 @@ class CommandForm:
     key_step: int = 1
     """The distance from each key to the next, such as 2 for MSET."""
     returns: str = ""
-    """A description of its result, for readers."""
+    """A description of the command's result, for documentation."""
     does: str = ""
-    """A description of its effect, for readers."""
+    """A description of the command's effect, for documentation."""
     tells_time: bool = False
     """Whether its result depends on the time as well as on the state."""
 
@@ -155,7 +167,7 @@ class FailedError(Exception):
 
 
 class UnknownVersionError(ValueError):
-    """The program lacks the version of the state machine that the chain needs."""
+    """The replicated log needs a version of the state machine that this program does not have."""
 
     def __init__(self, machine: "StateMachine", version: int) -> None:
         """Say which *version* of *machine* is missing."""
@@ -169,8 +181,9 @@ class StateMachine(ABC):
     """
     The interface of a replicated state machine. An instance holds no state of its own.
 
-    To write your own, subclass it, declare the *kind* and the *forms* of its commands, and
-    implement :meth:`initial` and :meth:`apply`. Every server of a cluster must run the same one.
+    To write your own, subclass it, set the class attributes ``kind`` (the machine's name) and
+    ``forms`` (the syntax of its commands), and implement :meth:`initial` and :meth:`apply`. Every
+    server of a cluster must run the same state machine.
 
     >>> class Counter(StateMachine):
     ...     kind = "counter"
@@ -191,7 +204,7 @@ class StateMachine(ABC):
     """
     The machine's name.
 
-    The first link records it, and the chain can never change to another kind.
+    The first entry of the log records it, and a cluster can never switch to another kind.
     """
 
     forms: ClassVar[Mapping[str, CommandForm]]
@@ -199,11 +212,11 @@ class StateMachine(ABC):
 
     is_keyed: ClassVar[bool] = False
     """
-    Whether the state is a Map by key, and it is known which keys each command may change.
+    Whether the state is a Map from keys to values, and the keys that a command changes are known.
 
-    If so, the storage saves only the entries that changed, not the whole state. A command of a
-    user's machine may then change only the keys that it names. The built-in machines also have
-    commands that clear whole databases, such as FLUSHDB.
+    If so, the storage saves only the entries that changed, not the whole state. In a machine that
+    you write yourself, a command may then change only the keys that it names. Only the built-in
+    machines may have commands that clear whole databases, such as FLUSHDB.
     """
 
     keeps_time: ClassVar[bool] = False
@@ -213,24 +226,24 @@ class StateMachine(ABC):
     """
     The machine's version number. Increase it whenever a command's effect or result changes.
 
-    A setting that is stored in the chain says which version applies. So all servers switch at the
-    same link, and a server that is upgraded early behaves as before until then.
+    A setting in the replicated log says which version applies. So all servers switch at the same
+    log entry, and a server that is upgraded early behaves as before until then.
     """
 
     earlier: "ClassVar[type[StateMachine] | None]" = None
     """
-    The class of the previous version.
+    The class that implements the previous version of this machine.
 
-    Servers need that class until the chain has switched to the present version.
+    Servers need that class until the cluster has switched to the present version.
     """
 
     is_built_in: ClassVar[bool] = False
     """
-    Whether this machine comes with multipaxos, so that all servers of one release have the same
-    versions of it.
+    Whether this machine comes with multipaxos, rather than being written by a user.
 
-    That matters for a chain from the first release, which did not record the cluster's members. If
-    the machine is built in, the link that first records the members can also switch the chain to
+    All servers of one release have the same versions of a built-in machine. That matters when
+    upgrading from the first release, whose log did not record the cluster's members. With a
+    built-in machine, the log entry that first records the members can also switch the cluster to
     the machine's newest version.
     """
 
@@ -243,7 +256,7 @@ class StateMachine(ABC):
 
     @abstractmethod
     def initial(self) -> State:
-        """Return the state before the first link."""
+        """Return the state before any command has been applied."""
 
     def upgraded(self, state: State) -> State:
         """
@@ -273,11 +286,11 @@ class StateMachine(ABC):
 
     def at(self, time: int) -> "StateMachine":  # noqa: ARG002 - for others
         """
-        Return a machine that applies commands at *time*, in microseconds.
+        Return a machine that treats *time*, in microseconds, as the current time.
 
-        This is the chain's own clock: each link records how much time has passed since the previous
-        link. So it is the same on all servers, never goes back, and stops while the cluster is
-        down. Returns the machine itself by default.
+        The time comes from the replicated log, in which each entry records how much time has passed
+        since the previous entry. So this clock is the same on all servers, never goes back, and
+        stops while the cluster is down. By default, this method returns ``self``.
         """
         return self
 
@@ -287,18 +300,20 @@ class StateMachine(ABC):
         keys: Iterable[str] | None = None,  # noqa: ARG002 - the same
     ) -> Sequence[End]:
         """
-        Return (expiry time, key) for each of *keys* that expires; for all keys if None.
+        Return a pair (expiry time, key) for each key that has an expiry.
 
-        If a key expires together with another one, the name of that other key takes the place of
-        the time. The server then asks again once the other key is gone.
+        If *keys* is given, consider only those keys. If a key expires together with a second key,
+        its pair has the second key's name in place of the time. The server then calls this method
+        again once the second key is gone.
         """
         return ()
 
     def dated(self, command: Command, wall_milliseconds: int) -> Command:  # noqa: ARG002 - for others
         """
-        Return *command* with the receiving server's time of day filled in, if it needs that.
+        Return *command*, with the current Unix time added if the command depends on it.
 
-        Called before a command is proposed, so that no other server consults its clock.
+        The server that receives the command calls this before replicating it, and passes its own
+        time as *wall_milliseconds*. So the other servers never need to consult their own clocks.
         """
         return command
 
@@ -307,8 +322,9 @@ class StateMachine(ABC):
         """
         Return the state after *command*, and the command's result. *state* is not changed.
 
-        The outcome must depend on these two alone: no clock, randomness, file or set order. Every
-        *command* that passes :meth:`refusal` has a result, which may be a Failure.
+        The outcome must depend only on *state* and *command*. It must not depend on a clock, random
+        numbers, files, or the iteration order of a set. Return a result, which may be a Failure,
+        for every command that :meth:`refusal` accepts.
         """
 
     def apply_all(
@@ -329,7 +345,7 @@ class StateMachine(ABC):
         """
         Return the Redis error text for *command* if its syntax is wrong, or else None.
 
-        Called before a command is proposed, so that the chain holds no invalid command.
+        The server calls this before replicating a command, to keep invalid commands out of the log.
         """
         name, *arguments = command
         form = self.forms.get(name)
@@ -341,12 +357,14 @@ class StateMachine(ABC):
 
     def bounded(self, command: Command, bytes_max: int) -> Command:  # noqa: ARG002 - for others
         """
-        Return *command* with the limit *bytes_max* on the size of the value that it builds.
+        Return *command* with a size limit added, if the command needs one.
 
-        Called once, before a command is proposed. The limit thus becomes part of the replicated
-        command, so all servers apply the same limit however they are configured. Returns *command*
-        by default, because the server has already checked the size of its arguments. A machine that
-        builds longer values adds the limit as an argument.
+        *bytes_max* is the maximum size of a value. By default, *command* is returned unchanged,
+        because the server has already checked the size of its arguments. If a command can build a
+        longer value, as APPEND does, override this method to add the limit as an argument.
+
+        The server calls this once, before replicating the command. The limit is thus replicated
+        too, so all servers apply the same limit however they are configured.
         """
         return command
 
@@ -357,11 +375,11 @@ class StateMachine(ABC):
 
     def can_wait(self, state: State, command: Command) -> bool:  # noqa: ARG002 - for others
         """
-        Tell whether the client of *command* must wait for another client's write anyway.
+        Tell whether *command* can be delayed because its client must wait for another client.
 
-        An example is a request for a lock that is held in *state*. The master (the leading server)
-        then delays *command* by a few milliseconds, so that both writes can share one link. False
-        by default.
+        An example is a request for a lock that is held in *state*: the client must wait for the
+        holder to release the lock. The leading server delays such a command by a few milliseconds,
+        so that it can share a log entry with the other client's write. False by default.
         """
         return False
 
@@ -380,17 +398,19 @@ class StateMachine(ABC):
 
     def steps(self, command: Command) -> tuple[Command, ...]:
         """
-        Split *command* into the parts whose changes are reported to watching clients separately.
+        Split *command* into parts, so that the changes of each part can be reported separately.
 
-        By default, the command is its only part.
+        The reports go to clients that follow the state's changes. By default, the whole command is
+        a single part.
         """
         return (command,)
 
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
         """
-        Return what *command* changed from *before* to *after*, for clients that watch.
+        Return the changes that *command* made, given the states *before* and *after* it.
 
-        By default that is one change, which has the whole state and no key.
+        They are reported to clients that follow the state's changes. By default, any difference is
+        reported as one change, with None as the key and the whole new state as the value.
         """
         del command
         return () if before == after else ((None, after),)
@@ -402,11 +422,11 @@ class StateMachine(ABC):
 
 def apply_safely(machine: StateMachine, state: State, command: Command) -> tuple[State, Result]:
     """
-    Apply a *command* from the chain, even if it is invalid.
+    Apply a *command* from the replicated log, even if it is invalid.
 
-    A server of another version may have proposed a command that is invalid here. Such a command
-    changes nothing and returns an error. It must not raise: a link stays in the chain for ever, so
-    a server that stopped at it could never get past it.
+    A server of another version may have logged a command that is invalid here. Such a command
+    changes nothing and returns an error. It must not raise an exception: a log entry is permanent,
+    so a server that crashed on it could never get past it.
     """
     fault = machine.refusal(command)
     if fault is not None:
@@ -437,12 +457,14 @@ def digest_after(
     digest: int, state: State, named: tuple[str, ...] | None, machine: StateMachine
 ) -> int:
     """
-    Return the running checksum *digest*, updated for a link that has led to *state*.
+    Return the running checksum *digest*, updated after a log entry has been applied.
 
-    Servers compare these checksums to detect that their states differ. The new checksum covers the
-    previous checksum and the new values of the keys in *named*, which are the keys in the link's
-    commands (None means all keys). So states that differed once have different checksums from then
-    on. If the state is not divided into keys, the checksum covers all of it.
+    Servers compare these checksums to detect that their states differ. Each checksum covers the
+    previous one, so states that differed once have different checksums from then on.
+
+    *state* is the new state. *named* lists the keys that the entry's commands name, and only those
+    keys and their values are added to the checksum. If *named* is None, or if the machine has no
+    keys, the whole state is added.
     """
     if not machine.is_keyed or not (type(state) is Map or isinstance(state, Mapping)):
         return crc32(_text(state, _quoting(machine)).encode(errors="surrogatepass"), digest)

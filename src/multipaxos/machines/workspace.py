@@ -1,9 +1,9 @@
 """
-The keyspace in which a Lua script runs, which records what the script reads and writes.
+The keyspace in which a Lua script runs. It records what the script reads and writes.
 
-The writes are replicated in place of the script. The reads show whether the script would still do
-the same on a later state. *Work* is an estimate of the time that commands take, in units of about a
-nanosecond.
+The recorded writes are replicated in place of the script. The recorded reads show whether the
+script would still do the same on a later state. In this module, *work* is an estimate of the time
+that commands take, in units of about a nanosecond.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -35,40 +35,40 @@ Scripts are allowed to run for longer than single commands.
 """
 FEW_WORDS = 10
 """
-The maximum length, in words (name and arguments), of a command that gets :data:`ALLOWANCE`.
+The most words (name and arguments) that a script's command may have and still get extra run time.
 
-A command with more words could name the same large element again and again, and so fill the memory.
+That extra time is :data:`ALLOWANCE`. A longer command does not get it, because it could name the
+same large element again and again, and so fill the memory.
 """
 WRITES_MAX = 1000
 """
-The most writes of a script that are replicated just as they were made.
+The largest number of writes that a script can make without any of them being merged.
 
-If there are more, those that repeat one command on one collection are merged into a single command.
+If it makes more, repeated calls of the same command on the same collection are merged into a single
+call before they are replicated.
 """
 JOINABLE = frozenset({"LPUSH", "RPUSH", "SADD", "SREM", "HSET", "HDEL", "ZREM"})
 """The commands for which two calls on one key equal one call with the arguments of both."""
 WRITE_WORK = 5000
-"""The work, in estimated nanoseconds, that every write takes on top of the work that it records."""
+"""The fixed overhead, in nanoseconds, that is added to the estimated time of every write."""
 JOINED_SHARE = 8
-"""
-The factor by which a write's estimated work shrinks when the write is merged into another one.
-"""
+"""When a write is merged into an earlier one, its estimated run time is divided by this number."""
 
 AS_STORED = frozenset({"FINGERPRINT", "MEMORY"})
 """
-The reads whose result depends on how a value is stored.
+The read commands whose result depends on the form in which a value is stored.
 
-The stored form includes the exact expiry time, so after a write their result may depend on the
-clock.
+That form includes the exact expiry time, which a write may compute from the clock. So a script that
+calls one of these commands after a write is treated as having read the clock.
 """
 
 NOT_UPGRADED = "ERR a script cannot look at all keys until all servers are upgraded"
 
 Changed: TypeAlias = Callable[[Entries, Entries], Iterable[str]]
 """
-A function that returns the keys whose entries differ between two databases, and perhaps others.
+A function that compares two databases, and returns every key whose entry differs.
 
-It is quick if few entries differ.
+It may return some unchanged keys too. It is quick if few entries differ.
 """
 
 
@@ -80,12 +80,12 @@ class Workspace(Keyspace):
     sets_expiry = False
     """Whether the script has given a key a time to live."""
     _named = 0
-    """How many of the commands in ``writes`` :meth:`keys_used` has already examined."""
+    """The number of commands in ``writes`` that have been examined by :meth:`keys_used`."""
     _until: float = inf
     """The earliest expiry among the keys that the script has read."""
 
     def __init__(self, machine: KeyedMachine, before: SizedState) -> None:
-        """Begin with the state *before*, at the time that *machine* is set to."""
+        """Start from the state in *before*, and use ``machine.time`` as the current time."""
         self._seen: set[str] = set()
         """The keys that the script has read, each with the prefix of its database."""
         super().__init__(before.state, machine.time, machine.coding, before)
@@ -95,7 +95,7 @@ class Workspace(Keyspace):
         self.views: set[Command] = set()
         """The script's reads that depend on more than the value of one key, such as DBSIZE."""
         self._work: list[int | None] = []
-        """The work that each write took; None if it failed."""
+        """The estimated nanoseconds for each command in ``writes``; None for one that failed."""
         self._is_newest = knows_effects(machine)
         """Whether the machine is of version 7 or later, so that commands need no conversion."""
 
@@ -117,8 +117,9 @@ class Workspace(Keyspace):
 
     def discard(self) -> None:
         """Free the changed entries in small steps, so that other threads can run meanwhile."""
-        # A Map is a trie. The mutable copy refers to the trie's root, and the root to its branches.
-        # Holding the branches in a list lets us free them one at a time.
+        # ``_changed`` is a mutable copy of an immutables.Map, which is a trie. The first
+        # get_referents() finds the trie's root, and the second finds the root's branches. Holding
+        # the branches in a list lets us free them one at a time.
         branches = get_referents(*get_referents(self._changed))
         self._entries, self._changed = self._before, None
         while branches:
@@ -128,7 +129,11 @@ class Workspace(Keyspace):
         return self.machine.refusal(asked_of(self.machine, command)) is not None
 
     def joined_writes(self) -> tuple[list[Command], int]:
-        """Return the script's writes, merged if there are many, and an estimate of their work."""
+        """
+        Return the script's writes, and the estimated nanoseconds that applying them takes.
+
+        If there are many writes, repeated commands on the same key are merged where possible.
+        """
         if len(self.writes) <= WRITES_MAX:
             return self.writes, sum(filter(None, self._work))
         joined: list[tuple[list[str], int]] = []
@@ -190,7 +195,7 @@ class Workspace(Keyspace):
         )
 
     def found_by(self, read: Command) -> Result:
-        """Return the result that *read* has on the state from before the script."""
+        """Run the command *read* on the state from before the script, and return its result."""
         return self.machine.apply(self.before.state, read)[1]
 
     # -- what commands see -------------------------------------------------------------------------
@@ -205,8 +210,8 @@ class Workspace(Keyspace):
 
     @override
     def stored(self, key: str) -> str | None:
-        # Recording the key is enough for a collection too: the summary that is stored under its key
-        # changes whenever any of its elements does.
+        # Remember that the script has read this key. If it holds a collection, the elements need
+        # not be tracked separately, because the key's own entry changes whenever an element does.
         self._seen.add(TAGS[self.database] + key)
         entry = self._entries.get(key)
         return text_at(self.time, self.entry(key)) if type(entry) is tuple else entry
@@ -239,9 +244,9 @@ class Workspace(Keyspace):
 
     @override
     def matching(self, pattern: str, part: range | None = None) -> Iterator[list[str]]:
-        # Record only the script's first pattern as it is, and any other pattern as "*". Each
-        # recorded pattern is checked again later, which means visiting all keys. This way there are
-        # at most two such checks for each database.
+        # Each pattern that is recorded here is matched against all keys again later, to check that
+        # the script's result is still valid. That is slow. So record only the script's first
+        # pattern exactly, and record any other as "*". That makes at most two checks per database.
         is_first = not any(view[0] == "KEYS" and view[1] != pattern for view in self.views)
         is_short = len(pattern) <= PATTERN_CHARACTERS_MAX
         self._record_view(("KEYS", pattern if is_first and is_short else "*"))

@@ -41,7 +41,8 @@ def compare(batch: Sequence[Entry], source: Store, target: Store) -> list[Found]
         return [_compare_long(batch[0], source, target)]
     keys = [entry.key for entry in batch]
     # The target often has none of these keys. Check for that first, with cheap commands.
-    is_empty = [*target.replies([(b"DBSIZE",)])] == [0]  # An ACL may refuse DBSIZE.
+    # An ACL may refuse DBSIZE. The target then counts as not empty, and EXISTS decides.
+    is_empty = [*target.replies([(b"DBSIZE",)])] == [0]
     if is_empty or not any(target.ask(b"EXISTS", *some) for some in (keys[:1], keys)):
         return [Found.NOTHING] * len(batch)
     ttls = target.ttls_of(keys)
@@ -81,14 +82,23 @@ def _equal_collections(batch: Sequence[Entry], target: Store) -> Iterator[bytes]
 
 
 def _answers(questions: Sequence[Command], target: Store) -> Iterator[Any]:
-    """Yield the replies to *questions*. Raises RefusedError at an error not in DIFFERENCES."""
+    """
+    Send the commands in *questions* to the target, and yield the replies.
+
+    An error reply is yielded if it only shows that the key differs (see DIFFERENCES). Any other
+    error reply raises RefusedError.
+    """
     for question, reply in zip(questions, target.replies(questions), strict=True):
         is_difference = is_error(reply) and str(reply).startswith(DIFFERENCES)
         yield reply if is_difference else target.checked(reply, question[0])
 
 
 def _has_part(part: Part, key: bytes, target: Store) -> bool:
-    """Tell whether *key* has *part* at *target*. If the request is refused, check it in halves."""
+    """
+    Tell whether the target's value at *key* contains *part*.
+
+    If the target refuses the request, split the part in two and check each half.
+    """
     try:
         (reply,) = _answers([part.question(key)], target)
     except RefusedError:

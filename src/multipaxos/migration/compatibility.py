@@ -1,10 +1,10 @@
 """
-Finds what the source's applications use and the target lacks.
+Checks whether applications will still work after they move from a source server to a target server.
 
 The evidence is what the source says about itself: its command statistics, settings, functions,
-modules and clients. The target is asked what it has, so there is no list here to keep up to date.
-Only INFO, CONFIG GET and COMMAND INFO are sent. Anything else, such as FUNCTION LIST, would appear
-in the statistics of the next check.
+modules and clients. The target is asked what it supports, so there is no list here to keep up to
+date. Only INFO, CONFIG GET and COMMAND INFO are sent. Any other command, such as FUNCTION LIST,
+would show up in the source's statistics, and the next check would take it for an application's.
 """
 
 import re
@@ -18,8 +18,8 @@ from multipaxos.migration.store import Store, fields_in, is_error
 
 OWN_COMMANDS = ("mpttl", "mfill", "multipaxos")
 """
-The name prefixes of the commands that only multipaxos' own tools send, such as a migration. The
-application does not need them at the target.
+The name prefixes of the commands that are sent only by multipaxos' own tools, such as the migration
+tool. Applications do not use these commands, so the target need not have them.
 """
 OPTIONAL = "client|setinfo"
 """A command that the target may lack: client libraries send it, but ignore its failure."""
@@ -43,7 +43,7 @@ class Finding(NamedTuple):
 
 
 def findings(source: Store, target: Store) -> list[Finding]:
-    """Return what the applications of *source* may miss at *target*, the most serious first."""
+    """Return the problems that applications may have after moving to *target*, worst first."""
     source_info, target_info = source.info(), target.info()
     found = [
         *_missing_commands(source, target),
@@ -62,7 +62,8 @@ def findings(source: Store, target: Store) -> list[Finding]:
 
 def _missing_commands(source: Store, target: Store) -> Iterator[Finding]:
     calls = _successful_calls(source)
-    if not calls:  # The statistics are hidden, or they would list at least our own INFO.
+    # Visible statistics would list at least our own INFO command. So empty ones must be hidden.
+    if not calls:
         yield Finding(
             Severity.UNKNOWN,
             "the source hides its command statistics (INFO commandstats), as hosted services often "
@@ -91,9 +92,10 @@ def _missing_commands(source: Store, target: Store) -> Iterator[Finding]:
 
 def _successful_calls(store: Store) -> dict[str, int]:
     """
-    Return how often each command has succeeded, by a name such as "get" or "client|tracking".
+    Return the number of successful calls of each command, keyed like "get" or "client|tracking".
 
-    Failed calls do not count: clients try commands such as CLUSTER to learn what a server is.
+    Failed calls do not count, because clients send commands such as CLUSTER merely to find out what
+    kind of server they are talking to.
     """
     calls = {}
     for name, value in sorted(_section(store, b"commandstats")):
@@ -126,13 +128,13 @@ def _lists_subcommands(store: Store) -> bool:
 
 def _is_administrative(store: Store, name: str) -> bool:
     row = _command_info(store, name)
-    # CONFIG GET always counts as administrative: this check sends it itself, and a multipaxos
-    # cluster does not give it the "admin" flag.
+    # The migration tool itself sends CONFIG GET, so always count that command as administrative.
+    # The flags are not enough, because a multipaxos cluster does not flag it as "admin".
     return name == "config|get" or (row is not None and b"admin" in row[2])
 
 
 def _command_info(store: Store, name: str) -> Any:
-    """Return the row of COMMAND INFO for *name*, or None if there is none or it is refused."""
+    """Return what COMMAND INFO says about the command *name*, or None if it is nil or an error."""
     (reply,) = store.replies([(b"COMMAND", b"INFO", name.encode())])
     return reply[0] if reply and not is_error(reply) else None
 
@@ -152,7 +154,7 @@ def _notifications(source: Store, target: Store) -> Iterator[Finding]:
             "the source hides its settings (CONFIG GET), as hosted services often do. Look up "
             f"whether {NOTIFICATIONS} is set: the application may need keyspace notifications",
         )
-    # Redis publishes nothing unless the setting has K or E.
+    # Redis publishes notifications only if the setting contains K (keyspace) or E (keyevent).
     elif {"K", "E"} & {*wanted} and not {*wanted} <= {*(target.setting(NOTIFICATIONS) or "")}:
         yield Finding(
             Severity.BREAKS,
@@ -164,8 +166,8 @@ def _notifications(source: Store, target: Store) -> Iterator[Finding]:
 def _eviction(source: Mapping[str, str], target: Mapping[str, str]) -> Iterator[Finding]:
     policy, target_policy = (info.get("maxmemory_policy", NO_EVICTION) for info in (source, target))
     if policy != NO_EVICTION and target_policy == NO_EVICTION:
-        # Hosted services set a policy by default. Only actual evictions prove that the application
-        # relies on it.
+        # Hosted services set an eviction policy by default, so the application may not need it.
+        # Therefore only warn, unless the source has really evicted keys.
         evicted = int(source.get("evicted_keys", 0))
         yield Finding(
             Severity.BREAKS if evicted else Severity.WARNING,

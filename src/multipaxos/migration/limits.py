@@ -27,8 +27,8 @@ REDIS_VALUE_BYTES = 512 * 2**20
 """The default of proto-max-bulk-len, which is assumed if the target hides its settings."""
 ORDINARY_WORDS, ORDINARY_BYTES = 2 * TEXTS_MAX, 2 * PART_BYTES
 """
-The number of arguments and of bytes that every server accepts in one request. For a larger request,
-``_refusal_of`` asks the target whether it would accept it.
+Every server accepts a request with up to this many arguments and this many bytes. For a larger
+request, ``_refusal_of`` first tests whether the target accepts that size.
 """
 
 
@@ -39,9 +39,9 @@ class Limits:
     is_cluster: bool
     """True for a multipaxos cluster, which has more limits than Redis."""
     free_bytes: int | None
-    """What is left of its quota or its maxmemory; None if it has no such limit."""
+    """The bytes that are still free under the target's memory limit; None if it has no limit."""
     value_bytes_max: int
-    """Its proto-max-bulk-len: the maximum size of a string or of an element."""
+    """The target's proto-max-bulk-len: the maximum size of a string or an element, in bytes."""
     has_streams: bool
 
     @classmethod
@@ -103,7 +103,8 @@ class Limits:
             return f"{what} has {size:,} bytes, and the target's limit is {limit:,}"
         if self.is_cluster and (obstacle := _obstacle_in_stream(part)):
             return obstacle
-        if part.is_small() or isinstance(part, String):  # A string can travel in pieces.
+        # A string needs no test of the request size, because it can be written in pieces.
+        if part.is_small() or isinstance(part, String):
             return None
         return next(
             filter(None, (_refusal_of(one, target) for one in part.writes(new_staging_key()))), None
@@ -111,7 +112,11 @@ class Limits:
 
 
 def _obstacle_in_stream(part: Part) -> str | None:
-    """Return why a cluster cannot hold *part* of a stream; None if it can, or for other types."""
+    """
+    Return why a cluster cannot hold this part of a stream, or None if it can.
+
+    Also return None if *part* does not belong to a stream.
+    """
     if isinstance(part, streams.Entries) and not is_entry_allowed([0, *map(len, part.texts)]):
         return f"an entry has {part.size:,} bytes, and the target's limit is {ELEMENT_BYTES_MAX:,}"
     is_names = isinstance(part, streams.Group | streams.Consumers)
@@ -122,11 +127,12 @@ def _obstacle_in_stream(part: Part) -> str | None:
 
 def _refusal_of(command: Command, target: Store) -> str | None:
     """
-    Return why *target* would reject *command* as too large, or None, without running it.
+    Test whether *command* is too large for *target*. Return the reason if so, and otherwise None.
 
-    A server checks its limits on requests before it looks at the command's name. So a PING with the
-    same arguments meets the same limits, and within them it fails harmlessly, for having too many
-    arguments. Redis rejects a request by closing the connection, which raises DroppedError.
+    The command itself is not run. The test sends a PING with the same arguments, because a server
+    checks the size of a request before it looks at the command's name. If the size is acceptable,
+    the PING fails harmlessly for having too many arguments. Redis rejects an oversized request by
+    closing the connection, and this function then raises DroppedError.
     """
     if len(command) <= ORDINARY_WORDS and sum(map(len, command)) <= ORDINARY_BYTES:
         return None
@@ -137,12 +143,20 @@ def _refusal_of(command: Command, target: Store) -> str | None:
 
 
 def bytes_of_keys(keys: Sequence[bytes]) -> int:
-    """Return the quota bytes that *keys* take in a cluster, without values. Redis needs fewer."""
+    """
+    Return how many bytes *keys* count against a cluster's memory limit, excluding their values.
+
+    In Redis, the same keys need less memory.
+    """
     return ENTRY_BYTES * len(keys) + _stored_bytes(keys)
 
 
 def bytes_of_part(part: Part) -> int:
-    """Estimate the bytes of a cluster's quota that *part* takes. Redis needs about as many."""
+    """
+    Estimate how many bytes *part* counts against a cluster's memory limit.
+
+    In Redis, the same data needs about as much memory.
+    """
     # A cluster stores each member of a sorted set twice: by name and by score.
     members = part.texts[::2] * 2 if type(part) is SortedSet else part.texts
     return _stored_bytes(members) + part.overhead_bytes * len(part.texts)

@@ -19,15 +19,15 @@ from typing_extensions import override
 from multipaxos.migration.store import REFUSALS, Command, Store
 
 PART_BYTES = 256 * 1024
-"""The maximum size of a part, unless it consists of a single larger element or string."""
+"""The maximum size of a part, in bytes. Only a part with one element or string may be larger."""
 FIRST_ELEMENTS = 128
 """How many elements the first read of a collection asks for, while their size is unknown."""
 ELEMENTS_MAX = 1024
-"""The most elements that a later read asks for."""
+"""The maximum number of elements that one read of a collection asks for."""
 TEXTS_MAX = 2 * ELEMENTS_MAX
 """
-The most strings (*texts*) in a part, unless a single stream entry has more. A field and its value
-count as two.
+The maximum number of strings in a part. A field and its value count as two strings. Only a part
+that consists of a single stream entry may have more.
 """
 
 
@@ -39,7 +39,10 @@ class Part(ABC):
     """The strings that it consists of, such as the members of a set."""
 
     overhead_bytes: ClassVar[int] = 0
-    """About how many extra bytes a multipaxos cluster counts against its quota for each text."""
+    """
+    The estimated overhead of each string in ``texts``, in bytes. A multipaxos cluster counts it
+    against its memory limit, in addition to the string's length.
+    """
 
     @abstractmethod
     def writes(self, key: bytes) -> list[Command]:
@@ -63,7 +66,7 @@ class Part(ABC):
         return ()
 
     def is_small(self) -> bool:
-        """Tell whether it is within the usual size of a part, in bytes and in number of texts."""
+        """Tell whether this part has at most TEXTS_MAX strings and at most PART_BYTES bytes."""
         return len(self.texts) <= TEXTS_MAX and self.size <= PART_BYTES
 
     def split(self) -> Iterator["Part"]:
@@ -125,7 +128,7 @@ class Elements(Part):
     """The index of its first element in the collection. Only a list needs it."""
 
     width: ClassVar[int] = 1
-    """The number of texts for each element: two for a field and its value, for example."""
+    """The number of strings that make up one element. It is 2 for a hash: a field and its value."""
     length_command: ClassVar[bytes]
     """The command that counts all elements."""
     read_command: ClassVar[bytes]
@@ -142,7 +145,11 @@ class Elements(Part):
 
     @classmethod
     def read(cls, reply: Any, cursor: int, count: int) -> tuple[Self, int]:  # noqa: ARG003
-        """Parse a *reply* to :meth:`reading`. Return the elements, and the next cursor or 0."""
+        """
+        Parse the reply to the command that :meth:`reading` has built.
+
+        Return the elements and the cursor for the next read. That cursor is 0 at the end.
+        """
         return cls(reply[1]), int(reply[0])
 
     @classmethod
@@ -170,7 +177,8 @@ def read_at_most(count: int, store: Store, reading: Callable[[int], Command]) ->
     """
     Read *count* elements, or fewer if *store* refuses that many.
 
-    *reading* returns the command for a count. The result is the reply, and the count that worked.
+    *reading* is a function that builds the command to read a given number of elements. Return the
+    reply, and the number of elements that the successful command asked for.
     """
     while count > 1:
         with suppress(*REFUSALS):
@@ -180,7 +188,11 @@ def read_at_most(count: int, store: Store, reading: Callable[[int], Command]) ->
 
 
 def next_count(count: int, size: int) -> int:
-    """Return how many elements would fill a part, given that the last *count* had *size* bytes."""
+    """
+    Estimate how many elements the next read should ask for in order to fill one part.
+
+    The previous read returned *count* elements, with a total of *size* bytes.
+    """
     return max(1, min(ELEMENTS_MAX, PART_BYTES * count // size)) if size else FIRST_ELEMENTS
 
 
@@ -210,9 +222,9 @@ class Scanned(Elements):
         """
         Yield all parts of *key*.
 
-        If a collection has few elements, a scan returns them all at once, whatever its COUNT. If
-        the server refuses that reply as too large, the only way to get single elements is to draw
-        them at random, with SRANDMEMBER or HRANDFIELD.
+        If a collection has few elements, a scan ignores COUNT and returns them all at once. If the
+        elements are big, the server may refuse to send so large a reply. They are then drawn one by
+        one at random, with SRANDMEMBER or HRANDFIELD, because there is no other way to get them.
         """
         parts = super().all_of(store, key)
         try:
@@ -307,7 +319,7 @@ class SortedSet(Ranked):
 
     @override
     def is_shown_by(self, reply: Any) -> bool:
-        # Different versions of Redis print the same score with different digits.
+        # Compare the scores as floats, because Redis versions format the same score differently.
         are_all_there = type(reply) is list and None not in reply
         return are_all_there and [*map(float, reply)] == [*map(float, self.texts[1::2])]
 

@@ -44,11 +44,14 @@ T = TypeVar("T")
 SCAN_COUNT = b"4000"
 PAUSE_SECONDS = 0.2
 ATTEMPTS_PER_KEY = 3
-"""The attempts at a key before it is reported. One failure may be just a broken connection."""
+"""
+How many times a key is tried before it is reported as a problem. One try is not enough, because a
+single failure may be just a broken connection.
+"""
 HORIZON_SECONDS = 86_400
 """
-How far ahead ``Totals.expiries`` counts expiry times second by second. All later times are counted
-together, which bounds the size of that counter.
+The time span for which ``Totals.expiries`` has one count per second. All keys that expire further
+in the future share a single count, which bounds the size of that counter.
 """
 VALKEY_SUBEXPIRY = "keys_with_volatile_items"
 """The field of Valkey's INFO that counts hashes with expiring fields. Redis calls it subexpiry."""
@@ -67,9 +70,12 @@ class Totals:
 
     keys: int = 0
     size: int = 0
-    """The estimated bytes that the copy adds to the target. Only the check computes this."""
+    """The estimated bytes that copying will add to the target. Only the first pass sets this."""
     expiries: Counter[float] = field(default_factory=Counter)
-    """For each second of our clock, how many keys expire in it. Infinity stands for never."""
+    """
+    The number of keys by their expiry time, in whole seconds on the ``boot_seconds()`` clock. Keys
+    that never expire are counted under infinity.
+    """
 
     def add(self, other: "Totals") -> None:
         """Add the counts of *other* to these."""
@@ -78,7 +84,7 @@ class Totals:
         self.expiries.update(other.expiries)
 
     def alive_at(self, seconds: float) -> int:
-        """Return how many of the keys will not have expired at this time of our clock."""
+        """Return how many keys will still exist when ``boot_seconds()`` reaches *seconds*."""
         return sum(count for end, count in self.expiries.items() if end >= seconds)
 
 
@@ -103,10 +109,13 @@ class Migration:
         on_progress: Callable[[int], None],
     ) -> None:
         """
-        Prepare a migration without connecting. It waits *outage_seconds* for a side that is down.
+        Prepare a migration, but do not connect yet.
 
-        *on_problem* gets a database, a key and what is wrong with it; the key is None if the whole
-        database cannot be copied. *on_progress* gets the number of keys that a pass has seen.
+        If the source or the target goes down, the migration retries for up to *outage_seconds*.
+
+        *on_problem* is called with a database number, a key, and a description of the problem. The
+        key is None if the whole database cannot be copied. *on_progress* is called with the number
+        of keys that the current pass has seen so far.
         """
         self._source, self._target = source, target
         self._scanner = source.twin()
@@ -117,7 +126,7 @@ class Migration:
         self._outage_seconds = outage_seconds
         self._on_problem, self._on_progress = on_problem, on_progress
         self.databases: dict[int, int] = {}
-        """The target's database for each of the source's databases that is copied."""
+        """The databases to copy, as a mapping from source number to target number."""
         self.failed_databases: set[int] = set()
         self._failed: defaultdict[int, set[bytes]] = defaultdict(set)
         """The keys that were reported as problems, by the source's database."""
@@ -136,10 +145,10 @@ class Migration:
 
     def begin(self, only: tuple[int, int] | None) -> int:
         """
-        Examine both sides, choose the databases, and return the number of their keys.
+        Examine the source and the target, and choose the databases to copy.
 
         *only* is a pair of database numbers: the one to copy from, and the one to copy to. If it is
-        None, all databases that have keys are copied.
+        None, all databases that have keys are copied. Return the number of keys to copy.
         """
         info = self._retrying(partial(sides.checked_info, self._source))
         self._retrying(partial(sides.checked_info, self._target))
@@ -157,17 +166,21 @@ class Migration:
         return sum(counts.get(number, 0) for number in self.databases)
 
     def close(self) -> None:
-        """Close the connections. The next request goes to the next server of each side."""
+        """
+        Close the connections to the source and the target.
+
+        A later request reconnects. If a store has several servers, it then tries the next one.
+        """
         self._stop_reading()
         for store in (self._source, self._scanner, self._target):
             store.close()
 
     def findings(self) -> list[compatibility.Finding]:
-        """Return what the source's applications may miss at the target."""
+        """Return the problems that the source's applications may have if they use the target."""
         return self._retrying(partial(compatibility.findings, self._source, self._target))
 
     def wait_for_master(self) -> None:
-        """If the source is a replica, wait until it shows that its link to its master works."""
+        """If the source is a replica, wait for proof that it still hears from its master."""
         if self.source_is_replica:
             info = self._retrying(self._source.info)
             self._retrying(partial(sides.require_news_from_master, self._source, info))
@@ -175,7 +188,8 @@ class Migration:
     def tidy(self) -> None:
         """Delete the temporary (staging) keys left by interrupted copies, and reread the limits."""
         for number in self.databases.values():
-            with suppress(RefusedError):  # A user who may not see such keys cannot have made any.
+            # Ignore a refusal: a user without access to staging keys cannot have created any.
+            with suppress(RefusedError):
                 self._retrying(partial(self._target.select, number))
                 self._retrying(partial(delete_staging_keys, self._target))
         self.limits = self._retrying(partial(Limits.of, self._target))
@@ -186,7 +200,7 @@ class Migration:
         return self._checked
 
     def copy(self) -> None:
-        """Copy each key that the target lacks, or that differs and may be replaced."""
+        """Copy the keys that the target lacks. If replacing is on, also copy those that differ."""
         connections = self._target.connections
         self._pass(self._copy)
         # Search for leftover temporary (staging) keys only after a reconnection. The search is
@@ -198,7 +212,8 @@ class Migration:
         """
         Report the source's keys that are missing or different at the target.
 
-        Raises MigrationError if the copy may be wrong in a way that no single key shows.
+        Raises MigrationError if the copy as a whole cannot be trusted, for example because the
+        target has restarted during the comparison.
         """
         before = self._retrying(self._target_losses)
         totals = self._pass(self._compare)
@@ -212,7 +227,7 @@ class Migration:
         return totals
 
     def keys_at_target(self) -> int:
-        """Return how many keys the target has in these databases."""
+        """Return how many keys the target has in the databases that this migration copies to."""
         found = sides.keyspace_in(self._retrying(self._target.info))
         return sum(found[number]["keys"] for number in self.databases.values() if number in found)
 
@@ -240,7 +255,8 @@ class Migration:
         reveals both cases.
         """
         if self.failed_databases:
-            return  # The numbers cannot agree, and the migration fails anyway.
+            # The key counts cannot match if a database was skipped, and the migration fails anyway.
+            return
         now = boot_seconds()
         if self._checked.alive_at(now + SLACK_SECONDS) > compared.alive_at(now - 1):
             raise MigrationError(
@@ -249,7 +265,8 @@ class Migration:
             )
         counts = self._retrying(partial(sides.key_counts, self._source))
         keyspace = sides.keyspace_in(self._retrying(self._source.info))
-        # Keys that expire are left out, because a server counts them until it has removed them.
+        # Count only the keys without a TTL. A server's key count includes expired keys that it has
+        # not removed yet, and the comparison has not seen those.
         lasting = sum(
             count - keyspace.get(number, {}).get("expires", 0)
             for number, count in counts.items()
@@ -282,7 +299,12 @@ class Migration:
         return 0
 
     def _to_be_written(self, batch: Sequence[Entry]) -> list[Entry]:
-        """Return the entries that the copy would write. Report those that it may not replace."""
+        """
+        Return the entries of *batch* that the copy pass would write to the target.
+
+        If replacing is off, a key that already exists there with another value or expiry is not
+        returned, but reported as a problem.
+        """
         added = []
         for entry, found in self._differences(batch):
             if found is Found.NOTHING or self._replaces:
@@ -319,7 +341,7 @@ class Migration:
     # -- keys that have a problem ------------------------------------------------------------------
 
     def _isolating(self, step: Step, batch: Sequence[Entry], attempt: int = 1) -> int:
-        """Run *step* on *batch*. If it is refused, find the keys at fault and report only those."""
+        """Run *step* on *batch*. If a server refuses a request, report only the keys at fault."""
         if not (batch := self._unreported(batch)):
             return 0
         entry = batch[0]
@@ -334,7 +356,8 @@ class Migration:
             return sum(self._isolating(step, half) for half in halves_of(batch))
         if attempt < ATTEMPTS_PER_KEY:
             return self._isolating(step, [replace(entry, whole=None)], attempt + 1)
-        if [*self._source.replies([(b"EXISTS", entry.key)])] != [0]:  # It may have expired.
+        # The key may have expired meanwhile. Report it only if the source may still have it.
+        if [*self._source.replies([(b"EXISTS", entry.key)])] != [0]:
             self._report(entry, problem)
         return 0
 
@@ -380,8 +403,8 @@ class Migration:
                 inf if entry.expires_at is None else int(min(entry.expires_at, self._horizon))
                 for entry in found
             )
-            # Skip the temporary (staging) keys that an interrupted migration into the source may
-            # have left there.
+            # The source may once have been the target of another migration that was interrupted.
+            # Skip any temporary (staging) keys that were left behind then.
             batch = [entry for entry in found if not re.fullmatch(STAGING_PATTERN, entry.key)]
             totals.keys += len(batch)
             totals.size += self._isolating(step, batch)
@@ -417,15 +440,17 @@ class Migration:
                 deadline = deadline or boot_seconds() + self._outage_seconds
                 if boot_seconds() >= deadline:
                     raise
-            self.close()  # The target may be in the middle of a transaction.
+            # Drop all connections, since the one to the target may be in an unfinished transaction.
+            self.close()
             time.sleep(PAUSE_SECONDS)
 
 
 def _prefetched(items: Iterator[T]) -> Generator[T]:
-    """Yield *items* while a thread fetches the next ones, so that both sides work at once."""
+    """Yield *items*. A thread fetches the next items while the caller processes earlier ones."""
 
     def fetch() -> list[T]:
-        return [*islice(items, 2)]  # Usually a batch and the cursor that follows it.
+        # Fetch two items, since a batch of keys is usually followed by the next SCAN cursor.
+        return [*islice(items, 2)]
 
     with ThreadPoolExecutor(1) as thread:
         fetched = thread.submit(fetch)

@@ -1,8 +1,8 @@
 """
-Reads the source's keys in batches.
+Reads keys in batches from the source of a migration, the database whose data is being copied.
 
-A batch is either many keys with their whole values, or a single key whose value is too long for
-that. Such a value is not kept in memory: it is read part by part whenever it is needed.
+A batch holds either many keys with their whole values, or a single key whose value is too long to
+be read at once. A long value is not kept in memory: it is read part by part whenever it is needed.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -32,7 +32,10 @@ consensus.
 KEYS_PER_MGET = 50
 """The most keys in one MGET. It is small, because a multipaxos cluster limits a reply's size."""
 STRINGS_PER_ROUND_TRIP_MAX = 500
-"""The most strings asked for in one round trip. The server buffers them, and they may be long."""
+"""
+The most string values requested in one round trip. The limit saves memory on the server, which
+must buffer all of these values, however long they are.
+"""
 MISSING, NO_EXPIRY = -2, -1
 """The replies of PTTL for a key that does not exist, and for one that never expires."""
 
@@ -46,17 +49,20 @@ class Entry:
     """The reply to TYPE."""
     expires_at: float | None
     """
-    When it expires, in seconds of this program's clock, so that the servers' clocks need not agree.
-    None if it never expires.
+    The time at which the key expires, in seconds on this program's clock; None if it never expires.
+    Because only this clock is used, the servers' clocks need not agree.
     """
     whole: Part | None
-    """Its whole value, or None if that must be read in parts."""
+    """The key's whole value, or None if the value must be read in parts."""
     refusal: str | None = None
-    """The error if the source refuses to show this key at all, as for lack of rights; else None."""
+    """
+    The error message if the source refuses even PTTL or TYPE for this key, for example because the
+    user lacks permission. Otherwise None.
+    """
 
     @property
     def length_command(self) -> bytes | None:
-        """The command that returns its length; None if it is of an unknown type."""
+        """The command that returns the value's length, or None if the key's type is unknown."""
         if self.type == STRING:
             return b"STRLEN"
         if self.type in COLLECTIONS:
@@ -75,7 +81,11 @@ class Entry:
 
 
 def expiry_times(ttls: Iterable[int]) -> list[float | None]:
-    """Convert fresh replies of PTTL into times of our own clock, or None for no expiry."""
+    """
+    Convert PTTL replies that have just arrived into expiry times on this program's clock.
+
+    A key that never expires gets None.
+    """
     now = boot_seconds()
     return [None if ttl == NO_EXPIRY else now + ttl / 1000 for ttl in ttls]
 
@@ -84,8 +94,8 @@ def strings_at(store: Store, keys: Sequence[bytes]) -> Iterator[bytes | None]:
     """
     Yield the value of each of *keys*, or None if the key is missing or holds no string.
 
-    To limit memory, each round trip asks for about as many strings as would fill a batch, judging
-    by the sizes in the previous one.
+    To limit memory use, each round trip asks for about BATCH_BYTES of strings. The number of keys
+    to ask for is estimated from the sizes of the strings in the previous round trip.
     """
     start, count = 0, KEYS_PER_MGET
     while some := keys[start : start + count]:
@@ -99,10 +109,10 @@ def strings_at(store: Store, keys: Sequence[bytes]) -> Iterator[bytes | None]:
 
 def batches_of(source: Store, keys: Sequence[bytes]) -> Iterator[list[Entry]]:
     """
-    Yield those of *keys* that still exist, in batches.
+    Read *keys* from *source* and yield them in batches, skipping any that no longer exist.
 
-    The caller must not use *source* until the iteration has ended, because some replies are still
-    unread between two batches.
+    The caller must not use *source* until the iteration has ended, because its connection may still
+    have unread replies when a batch is yielded.
     """
     batch: list[Entry] = []
     size = 0
@@ -116,13 +126,19 @@ def batches_of(source: Store, keys: Sequence[bytes]) -> Iterator[list[Entry]]:
             yield [entry]
         else:
             batch.append(entry)
-            size += entry.whole.size + 3 * len(entry.key)  # The key is sent up to three times.
+            # Count the key's name three times, because copying it may send the name that often.
+            size += entry.whole.size + 3 * len(entry.key)
     if batch:
         yield batch
 
 
 def _entries_despite_refusals(source: Store, keys: Sequence[bytes]) -> Iterator[Entry]:
-    """Yield the entries of *keys*. If a request is refused, read the remaining keys in halves."""
+    """
+    Yield an Entry for each of *keys* that exists, retrying refused requests with fewer keys.
+
+    After a refusal, the unread keys are split into two halves, and each half is read separately. If
+    even a single key is refused, its Entry is yielded without a value.
+    """
     unread = dict.fromkeys(keys)
     with suppress(*REFUSALS):
         for entry in _entries(source, keys):
@@ -168,7 +184,7 @@ def _entries(source: Store, keys: Sequence[bytes]) -> Iterator[Entry]:
     others = [
         Entry(key, kind, expiries[key], None) for key, kind in zip(expiries, types, strict=True)
     ]
-    # A key that is now missing or a string has changed since the MGET, and is skipped.
+    # Skip a key if TYPE now says "none" or "string": the key has changed since the MGET.
     long = [one for one in others if one.type not in {*COLLECTIONS, STRING, NO_TYPE}]
     collections = [one for one in others if one.type in COLLECTIONS]
     firsts = (COLLECTIONS[one.type].reading(one.key, 0, FIRST_ELEMENTS) for one in collections)

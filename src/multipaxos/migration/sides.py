@@ -17,7 +17,7 @@ from multipaxos.migration.store import (
 def checked_info(store: Store) -> dict[str, str]:
     """Return the fields of INFO. Raises MigrationError if *store* may lack some of the data."""
     info = store.info()
-    mode = info.get("redis_mode") or info.get("server_mode")  # The second is Valkey's name.
+    mode = info.get("redis_mode") or info.get("server_mode")  # Valkey calls it "server_mode".
     if mode == "sentinel":
         raise MigrationError(
             f"the {store.role} is a Sentinel, which holds no keys: give the address of its master"
@@ -52,10 +52,12 @@ def is_redis_replica(info: Mapping[str, str]) -> bool:
 
 def require_news_from_master(source: Store, earlier_info: Mapping[str, str]) -> None:
     """
-    Raise OutageError unless the replica *source* has heard from its master since *earlier_info*.
+    Raise OutageError unless *source*, a replica, has recently heard from its master.
 
-    A replica calls its link "up" for a minute after it has last heard from its master. Only a
-    growing offset shows that the link works. An idle master sends a PING every ten seconds.
+    The test is whether the replication offset has changed since *earlier_info*, an earlier INFO
+    reply, was read. Even an idle master advances the offset, by sending a PING every ten seconds.
+    The field ``master_link_status`` is not enough: it stays "up" for a minute after the master has
+    gone silent.
     """
     info = checked_info(source)
     if info.get("slave_repl_offset") == earlier_info.get("slave_repl_offset"):
@@ -71,11 +73,11 @@ def _master_in(info: Mapping[str, str]) -> str:
 
 def key_counts(store: Store) -> dict[int, int]:
     """
-    Return the number of keys in each database of *store* that has any.
+    Return the number of keys in each non-empty database of *store*.
 
-    The counts come from INFO, except in two cases that use DBSIZE. A multipaxos server answers INFO
-    from its own state, which may be out of date. And hosted services may leave the counts out of
-    INFO.
+    The counts normally come from INFO. DBSIZE is used instead for a multipaxos server, because that
+    server answers INFO from its local state, which may be out of date. DBSIZE is also used if INFO
+    has no counts, as happens with some hosted services.
     """
     info = store.info()
     sizes: dict[int, int] = {}
@@ -92,7 +94,11 @@ def key_counts(store: Store) -> dict[int, int]:
 
 
 def keyspace_in(info: Mapping[str, str]) -> dict[int, dict[str, int]]:
-    """Return the counts in the keyspace section of *info*, such as "keys", by database."""
+    """
+    Parse the keyspace section of *info*: map each database number to that database's counts.
+
+    For example, ``db0:keys=5,expires=1`` becomes ``{0: {"keys": 5, "expires": 1}}``.
+    """
     return {
         int(name[2:]): {what: int(count) for what, count in re.findall(r"(\w+)=(\d+)", counts)}
         for name, counts in info.items()

@@ -29,8 +29,8 @@ ends of the connection are writing and neither reads.
 """
 KEYS_PER_MPTTL = 1000
 """
-The most keys in one MPTTL, a multipaxos command that is PTTL for many keys. The cluster would give
-a much larger request a lower priority than other clients' requests.
+The most keys in one MPTTL, a multipaxos command that does PTTL for many keys at once. If a request
+were much larger, the cluster would give it a lower priority than other clients' requests.
 """
 SENT_BYTES_MAX = 2**20
 """The size of the pieces in which a long request is sent. Each piece has its own timeout."""
@@ -89,9 +89,9 @@ class Store:
         self._endpoints = deque(endpoints)
         self._login = login
         self._open_socket = connect
-        # The shell, which does the socket I/O, gets a clock that always shows 0. A deadline then
-        # limits each silence instead of the whole transfer, so a large value may take as long as it
-        # needs.
+        # The shell does the socket I/O. Give it a clock that always shows 0, so that its timeout
+        # starts afresh each time it waits for data. A large value can then take as long as it
+        # needs, provided that data keeps arriving.
         self._shell = BlockingShell(connect, seconds=lambda: 0.0)
         self._is_connected = False
         self._unread_replies = 0
@@ -99,8 +99,8 @@ class Store:
         """How many times it has connected."""
         self.identities: set[str] = set()
         """
-        The identities, such as Redis' run id, that this side has shown so far
-        (:func:`identity_in`). If there is more than one, this side may have lost writes.
+        Every result of :func:`identity_in` seen so far for these servers, such as Redis' run id.
+        More than one means that writes may have been lost, for example in a restart or a failover.
         """
 
     def twin(self) -> "Store":
@@ -136,7 +136,7 @@ class Store:
         return replies
 
     def checked(self, reply: Any, name: bytes) -> Any:
-        """Return *reply*. If it is an error, raise RefusedError for the command *name*."""
+        """Return *reply*, or raise RefusedError if it is an error. *name* is the command's name."""
         if is_error(reply):
             raise RefusedError(f"the {self.role} refuses {name.decode()}: {reply}")
         return reply
@@ -144,10 +144,10 @@ class Store:
     @cached_property
     def has_bulk_commands(self) -> bool:
         """
-        Whether the server has MPTTL and MFILL, which are PTTL and SET NX PX for many keys.
+        Whether the server has the bulk commands MPTTL and MFILL, which only multipaxos has.
 
-        Only a multipaxos cluster has them. There, one such command is much faster than one for each
-        key.
+        MPTTL does PTTL for many keys, and MFILL does SET NX PX for many keys. On a multipaxos
+        cluster, one bulk command is much faster than a separate command for each key.
         """
         return not is_error(*self.replies([(b"MPTTL", b"")]))
 
@@ -216,11 +216,17 @@ class Store:
         if is_error(reply) and str(reply).startswith(TRANSIENT_ERRORS):
             raise OutageError(self._not_serving(reply))
         if is_error(reply) and str(reply).startswith("ERR Protocol error"):
-            raise NoReplyError(str(reply))  # The server closes the connection after this error.
+            # The server closes the connection after this error, so treat it as a lost connection.
+            raise NoReplyError(str(reply))
         return reply
 
     def _connect(self) -> None:
-        """Connect and select the database. Never raise one of REFUSALS, which would blame a key."""
+        """
+        Connect and select the database.
+
+        DroppedError and RefusedError are converted to more general errors here. Otherwise callers
+        would conclude that the keys in their request had caused the failure.
+        """
         self.connections += 1
         try:
             self._open_best()

@@ -1,7 +1,8 @@
 """
-The parts of a stream: its entries, last id, consumer groups, consumers and pending entries.
+Splits a Redis stream into *parts*, so that it can be copied from a source server to a target.
 
-A *part* is a piece of a key's value that is read, written and compared as a unit; see ``parts``.
+A part is a piece of a key's value that is read, written and compared as a unit; see ``parts``. A
+stream has parts for its entries, last id, consumer groups, consumers and pending entries.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -43,9 +44,10 @@ def parts_of(store: Store, key: bytes) -> Iterator[Part]:
 
 def _pending_of(store: Store, key: bytes, group: bytes) -> Iterator[Part]:
     """
-    Yield the pending entries of *group*, in parts whose ranges together cover all possible ids.
+    Yield the pending entries of *group* in parts, each of which covers a range of ids.
 
-    Because there are no gaps, a comparison also finds entries that are pending only at the target.
+    Together the ranges cover all possible ids. Comparing the parts with the target therefore also
+    finds entries that are pending at the target but not at the source.
     """
 
     def has_any(ids: list[bytes]) -> bool:
@@ -63,7 +65,11 @@ def _pending_of(store: Store, key: bytes, group: bytes) -> Iterator[Part]:
 
 
 def _id_after(entry_id: bytes) -> bytes:
-    """Return the next higher id. This replaces ``(id`` in a range, which Redis before 6.2 lacks."""
+    """
+    Return the smallest possible id that is greater than *entry_id*.
+
+    This is needed because Redis before 6.2 lacks exclusive ranges (an id prefixed with ``(``).
+    """
     milliseconds, sequence = map(int, entry_id.split(b"-"))
     return b"%d-%d" % divmod(milliseconds * 2**64 + sequence + 1, 2**64)
 
@@ -74,7 +80,7 @@ def _fields(reply: list[Any]) -> dict[bytes, Any]:
 
 @dataclass(slots=True)
 class Entries(Part):
-    """Consecutive entries of a stream. The texts are their fields and values."""
+    """Consecutive entries of a stream. The ``texts`` attribute lists their fields and values."""
 
     entries: list[Any]
     """Each entry as XRANGE returns it: its id, and a list of its fields and values."""
@@ -83,7 +89,7 @@ class Entries(Part):
 
     @classmethod
     def of(cls, entries: Sequence[Any]) -> "Entries":
-        """Return the part with these *entries* of a reply to XRANGE."""
+        """Build a part from *entries*, which are in the format that XRANGE returns."""
         return cls([text for _, fields in entries for text in fields], [*entries])
 
     @override
@@ -111,7 +117,7 @@ class Metadata(Part):
     xinfo: dict[bytes, Any]
     """The fields of XINFO STREAM."""
     is_empty: bool
-    """Whether the stream has no entries, so that no earlier part has created the key."""
+    """Whether the stream has no entries. If so, no XADD creates the key, and this part must."""
 
     @override
     def writes(self, key: bytes) -> list[Command]:
@@ -119,7 +125,8 @@ class Metadata(Part):
         if b"entries-added" in self.xinfo:  # Since Redis 7.0.
             words += b"ENTRIESADDED", b"%d" % self.xinfo[b"entries-added"]
             words += b"MAXDELETEDID", self.xinfo[b"max-deleted-entry-id"]
-        # XGROUP CREATE is the only command that creates a stream without using up an id.
+        # To create an empty stream, create a consumer group with MKSTREAM, then destroy the group.
+        # The only alternative, XADD, would advance the stream's last id.
         creation: list[Command] = [
             (b"XGROUP", b"CREATE", key, b"", b"0", b"MKSTREAM"),
             (b"XGROUP", b"DESTROY", key, b""),
@@ -140,7 +147,7 @@ class Metadata(Part):
 
 @dataclass(slots=True)
 class Group(Part):
-    """A consumer group. Its only text is its name."""
+    """A consumer group. The ``texts`` attribute holds only the group's name."""
 
     xinfo: dict[bytes, Any]
     """Its fields in XINFO GROUPS."""
@@ -164,7 +171,7 @@ class Group(Part):
 
 @dataclass(slots=True)
 class Consumers(Part):
-    """The consumers of a group. The texts are their names."""
+    """The consumers of a group. The ``texts`` attribute lists their names."""
 
     group: bytes
 
@@ -184,10 +191,11 @@ class Consumers(Part):
 @dataclass(slots=True)
 class Pending(Part):
     """
-    The pending entries of a group within a range of ids. The texts are their ids.
+    The pending entries of a group within a range of ids. The ``texts`` attribute lists their ids.
 
-    An entry stays pending in Redis after it was deleted from the stream. No command can recreate
-    that state, so the comparison allows the target to lack such entries.
+    In Redis, an entry stays pending even after it is deleted from the stream. No command can
+    recreate that state on the target. So the target still counts as a correct copy if the only
+    pending entries it lacks are deleted ones.
     """
 
     group: bytes

@@ -1,13 +1,13 @@
 """
-Writes keys to the target. Each key appears whole, with its expiry, or not at all.
+Writes keys to the target of a migration. Each key appears whole, with its expiry, or not at all.
 
-After an interruption each key is therefore either right or missing, and the next run needs no
+After an interruption each key is therefore either correct or missing, and the next run needs no
 record of the earlier one. A long value is built under a temporary name, the staging key, and is
 then renamed.
 
 A key that another client writes at the same time is never overwritten by accident. A collection is
-protected by WATCH from its comparison until its write. A string is set only if it is missing, which
-is faster.
+protected by WATCH, from before it is compared with the source until it is written. A string uses a
+faster method: it is set only if it is missing.
 """
 
 import secrets
@@ -23,21 +23,29 @@ from multipaxos.system.clock import boot_seconds
 
 STAGING_PREFIX = b"multipaxos:migrating:"
 STAGING_PATTERN = STAGING_PREFIX + b"[0-9a-f]" * 16
-"""Matches the staging keys, both as a pattern of SCAN and as a regular expression."""
+"""
+Matches the staging keys: the temporary keys in which long values are built. It is valid both as a
+SCAN pattern and as a regular expression.
+"""
 WATCHED_KEYS_MAX = 1500
 """The most keys watched at once. In Redis, the time for WATCH is quadratic in their number."""
 
 
 def write(batch: Sequence[Entry], source: Store, target: Store, *, replaces: bool) -> None:
-    """Write the keys of *batch* that *target* lacks. With *replaces*, also those that differ."""
+    """
+    Write the keys of *batch* that *target* lacks.
+
+    If *replaces* is true, also overwrite the keys that have a different value on *target*.
+    """
     if batch[0].whole is None:
         _write_long(batch[0], source, target, replaces=replaces)
         return
     strings = [entry for entry in batch if entry.type == STRING]
     if strings and target.has_bulk_commands:
-        # MFILL, a multipaxos command, sets only missing keys, so it needs no transaction. Unless
-        # keys may be replaced, compare first only if the first key exists, which suggests that an
-        # earlier run has copied this batch.
+        # Write the strings with MFILL, a multipaxos command that sets only missing keys and so
+        # needs no transaction. Comparing them with the target beforehand is worthwhile in two
+        # cases: if keys may be replaced, or if the first key already exists there, which suggests
+        # that an earlier run has copied this batch.
         is_new = not (replaces or target.ask(b"EXISTS", strings[0].key))
         found = [Found.NOTHING] * len(strings) if is_new else compare(strings, source, target)
         target.ask_each(
@@ -52,7 +60,11 @@ def write(batch: Sequence[Entry], source: Store, target: Store, *, replaces: boo
 def _entries_found_as(
     batch: Sequence[Entry], found: Sequence[Found], *wanted: Found
 ) -> list[Entry]:
-    """Return the entries of *batch* whose result in *found* is one of the *wanted* ones."""
+    """
+    Return the entries of *batch* whose comparison result is in *wanted*.
+
+    *found* holds one result for each entry: what the target was found to have under that key.
+    """
     return [entry for entry, there in zip(batch, found, strict=True) if there in wanted]
 
 
@@ -78,13 +90,14 @@ def _write_long(entry: Entry, source: Store, target: Store, *, replaces: bool) -
             target.ask(b"WATCH", entry.key)
             _commit(commands if replaces or not target.ask(b"EXISTS", entry.key) else [], target)
         except REFUSALS:
-            target.ask(b"DEL", staging_key)  # Free its space for the keys still to be copied.
+            # Delete the temporary key, to make room for the keys that are still to be copied.
+            target.ask(b"DEL", staging_key)
             raise
         target.ask(b"DEL", staging_key)  # It still exists if it was not renamed.
 
 
 def _commit(commands: Sequence[Command], target: Store) -> None:
-    """Run *commands* in a transaction, or only send UNWATCH if there are none."""
+    """Run *commands* in a transaction. If there are no commands, just send UNWATCH."""
     if not commands:
         target.ask(b"UNWATCH")
         return
@@ -96,12 +109,16 @@ def _commit(commands: Sequence[Command], target: Store) -> None:
 
 
 def new_staging_key() -> bytes:
-    """Return a new, random staging key, which no delayed write of an earlier attempt can reach."""
+    """
+    Return a new name for a staging key, the temporary key in which a long value is built.
+
+    The name is random, so that a delayed write from an earlier attempt cannot change the new key.
+    """
     return STAGING_PREFIX + secrets.token_hex(8).encode()
 
 
 def delete_staging_keys(target: Store) -> None:
-    """Delete the staging keys that interrupted attempts have left in the selected database."""
+    """Delete the temporary keys that interrupted copies have left in the selected database."""
     cursor = None
     while cursor != b"0":
         words = b"MATCH", STAGING_PATTERN, b"COUNT", b"10000"
@@ -111,9 +128,10 @@ def delete_staging_keys(target: Store) -> None:
 
 def _build_staged(entry: Entry, staging_key: bytes, source: Store, target: Store) -> list[Command]:
     """
-    Build the value of *entry* under the staging key; return the commands that rename it.
+    Copy the value of *entry* into the temporary key *staging_key* on the target.
 
-    There are no commands if the value's length has changed at the source meanwhile.
+    Return the commands that give that key its real name and its expiry. Return an empty list if the
+    value's length has changed at the source during the copy.
     """
     assert entry.length_command is not None, "keys of unknown types are not written"
     for part in entry.parts(source):
@@ -127,7 +145,11 @@ def _build_staged(entry: Entry, staging_key: bytes, source: Store, target: Store
 
 
 def _add(part: Part, staging_key: bytes, target: Store) -> None:
-    """Add *part* to the key *staging_key*. If *target* refuses it, add one half after the other."""
+    """
+    Add *part*, a piece of a value, to the temporary key *staging_key*.
+
+    If *target* refuses the part, split it in two where possible and add each half separately.
+    """
     try:
         target.ask_each(part.writes(staging_key))
     except RefusedError:
@@ -140,7 +162,11 @@ def _add(part: Part, staging_key: bytes, target: Store) -> None:
 
 
 def _writes_of_short_values(entries: Sequence[Entry], target: Store) -> list[Command]:
-    """Return the commands that write these short values. Small strings share one command."""
+    """
+    Return the commands that write *entries*, whose values must have been read whole.
+
+    Where possible, small strings are combined into one command that sets many keys.
+    """
     commands: list[Command] = []
     shared: list[bytes] = []
     for entry in entries:

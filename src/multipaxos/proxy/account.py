@@ -73,9 +73,9 @@ def _machine_of(version: int) -> StateMachine:
 
 class _Scripts(ScriptRequests):
     """
-    Submits scripts, and first fetches from a server any source that the proxy lacks.
+    Submits Lua scripts. If the proxy lacks a script's source code, it first asks a server for it.
 
-    The proxy can then give that source to whichever server runs the script, even after a failover.
+    The proxy can then give the code to whichever server runs the script, even after a failover.
     """
 
     def __init__(self, requests: Requests, upstream: Upstream, shared: Shared) -> None:
@@ -102,11 +102,11 @@ class _Scripts(ScriptRequests):
 
 class Account:
     """
-    Takes to the cluster the requests of all clients with the same credentials.
+    Forwards requests to the cluster, for all clients that have the same credentials.
 
-    It implements :class:`~multipaxos.front_end.back_end.BackEnd`. It has its own connection to each
-    server, which logs in with those credentials. So the servers check the password and the rights,
-    and the proxy needs no list of users.
+    It implements :class:`~multipaxos.front_end.back_end.BackEnd`. It opens its own connection to
+    each server, and logs in there with those credentials. So the servers check the password and the
+    rights, and the proxy needs no list of users.
     """
 
     is_halted = False
@@ -152,20 +152,18 @@ class Account:
         self.feed = Feed(self.port.channels, upstream, around.clock)
         self.login: Login | None = None
         """
-        The login that the servers have granted; None until they answer, and STRANGER if they
-        refuse.
+        The account's user and rights, as reported by the servers.
+
+        It is None until the servers answer, and STRANGER (no rights) if they refuse the password.
         """
         self.asking: dict[Callable[[], None], None] = {}
         """The callbacks that wait until the servers have accepted or refused the credentials."""
         self.switches = 0
         """How often the account has begun to use a different server."""
         self._named: dict[int, Named] = {}
-        """The clients that have a name, by their numbers."""
+        """The clients' names (CLIENT SETNAME), keyed by the number of the client's connection."""
         self._untold: dict[int, Named] = {}
-        """
-        The changes of clients' names that have yet to be sent to the server, by the clients'
-        numbers.
-        """
+        """The name changes that have yet to be sent to the server, keyed by connection number."""
 
     @property
     def is_admitted(self) -> bool:
@@ -173,7 +171,7 @@ class Account:
         return self.login not in (None, STRANGER)
 
     def role(self) -> Role:
-        """Return the role of a master, because a proxy accepts writes whichever server it uses."""
+        """Report the proxy as a master: it accepts writes, no matter which server it is using."""
         return Role(link=max(0, self.around.servers.progress.link - 1))
 
     def why_unavailable(self, received_at: float) -> str | None:
@@ -191,11 +189,19 @@ class Account:
         return upstream.why_not if waited_seconds >= around.timeout_seconds else None
 
     def answer(self, question: Ask | ReadStale, caller: ConnectionState) -> resp.Reply:  # noqa: ARG002 - for a server
-        """Refuse *question*. Supported commands are forwarded to a server and never get here."""
+        """
+        Reply with an error that tells the client to send this command directly to a server.
+
+        Only commands that the proxy does not support reach this method.
+        """
         return ASK_A_SERVER
 
     def with_receivers(self, request: Command, outcome: Chosen) -> None:
-        """Return None, because the server's count for PUBLISH already includes our subscribers."""
+        """
+        Return None, which means that the number of receivers in a PUBLISH reply is already correct.
+
+        The server has included this proxy's subscribers in that number.
+        """
 
     def name(self, caller: ConnectionState, name: str) -> None:
         """
@@ -210,7 +216,9 @@ class Account:
         if name:
             self._named[caller.number] = notice
         elif self.upstream.current is None or self.upstream.current.status is None:
-            self._untold.pop(caller.number, None)  # The next server has no entry to remove.
+            # No server is in use, and the next one will never have heard of this client's name. So
+            # there is no need to report that the name was removed.
+            self._untold.pop(caller.number, None)
 
     def close(self) -> None:
         """Close the connections to the servers."""

@@ -2,10 +2,11 @@
 Fetches the published messages for a proxy's subscribers, from whichever server is in use.
 
 Messages are ordered by the replicated log, whose entries (*links*) are the same at all servers.
-Each call to a server asks for all messages after the link at which the last answer ended. A
-subscription begins or ends at the proxy only between two answers, and the server has been told of a
-new subscription by then. So a subscriber gets each message once and in order. If no server has all
-the messages any more, the subscriber is disconnected.
+Each answer from a server says up to which link it reaches, and the proxy's next call asks for all
+messages after that link. The proxy starts or ends a subscription only between two answers, and it
+tells the server of a new subscription before starting it. So a subscriber gets each message once
+and in order. If no server still has all the messages that a subscriber needs, the subscriber is
+disconnected.
 """
 
 from collections import Counter
@@ -27,8 +28,10 @@ from multipaxos.proxy.upstream import TICK_SECONDS, ServerCall, Upstream
 
 GAP_SECONDS = 2.0
 """
-How long to wait for an unreachable server if all reachable servers have discarded messages that the
-subscribers still need.
+How many seconds to wait for an unreachable server, in the hope that it still has missing messages.
+
+The wait begins when all reachable servers turn out to have discarded messages that the subscribers
+still need.
 """
 
 _MACHINE = Pipelined(Dictionary())
@@ -36,7 +39,11 @@ _NO_CHANGE = Subscribe(kind=NameKind.CHANNEL, names=(), ends=False)
 
 
 class Change(NamedTuple):
-    """A client's request to subscribe or unsubscribe, which waits for the server's next answer."""
+    """
+    A client's request to subscribe or unsubscribe.
+
+    The request is put off until the server next answers the proxy's call for published messages.
+    """
 
     action: Subscribe
     job: Steps[None]
@@ -53,18 +60,23 @@ class Feed:
         self._channels, self._clock = channels, clock
         channels.on_change = self._audience_changed
         self.after: int | None = None
-        """The link up to which all messages have been fetched; None while nobody subscribes."""
+        """
+        The position in the replicated log up to which all messages have been fetched.
+
+        It is None while there are no subscribers.
+        """
         self._upstream = upstream
         self._call: ServerCall | None = None
-        """The call for further messages that is under way."""
+        """The pending call that asks the server for more messages; None if there is none."""
         self._asked: list[Change] = []
-        """The subscription changes that take effect when the current call is answered."""
+        """The subscription changes that take effect when the server answers ``_call``."""
         self._next: list[Change] = []
         """
-        The subscription changes that arrived during the current call, and wait for the next one.
+        The subscription changes that arrived after ``_call`` was made. They must wait for the
+        following call to the server.
         """
         self._coming: Counter[tuple[NameKind, str]] = Counter()
-        """For each channel and pattern, how many subscribers the waiting changes will add."""
+        """For each channel or pattern, the number of subscriptions requested but not yet begun."""
         self._untold: dict[tuple[NameKind, str], None] = {}
         """The channels and patterns whose numbers of subscribers must be sent to the server."""
         self._lacking: dict[Endpoint, float] = {}
@@ -84,7 +96,11 @@ class Feed:
         return any(one.action.ends for one in chain(self._asked, self._next))
 
     def after_changes(self, job: Steps[None]) -> None:
-        """Run the generator *job* after the pending subscription changes. There must be some."""
+        """
+        Run the generator *job* once the pending subscription changes are done.
+
+        Call this only while at least one change is pending.
+        """
         (self._next or self._asked).append(
             Change(_NO_CHANGE, job, lambda _: self._channels.queue.add(job))
         )
@@ -115,7 +131,11 @@ class Feed:
             yield Audiences(counts)
 
     def _expect(self, action: Subscribe, more: int) -> None:
-        """If *action* subscribes, add the number *more* to each of its names in ``_coming``."""
+        """
+        Adjust the count of pending subscriptions for each channel or pattern in *action*.
+
+        *more* is the amount to add, 1 or -1. If *action* unsubscribes, no count changes.
+        """
         for key in () if action.ends else [(action.kind, name) for name in action.names]:
             self._coming[key] += more
             self._untold[key] = None

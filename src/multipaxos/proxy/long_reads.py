@@ -35,9 +35,9 @@ class LongReads:
 
     def __init__(self, submit: Callable[[Command, OnOutcome], object], upstream: Upstream) -> None:
         """
-        Send each read by calling *submit*.
+        Start with no waiting reads. *submit* is the function that sends a read to the server.
 
-        If the server holds a read back again, *submit* must pass that read to :meth:`add` again.
+        If the server holds back the reply once more, *submit* must pass the read to :meth:`add`.
         """
         self._submit, self._upstream = submit, upstream
         self._numbers = count()
@@ -48,13 +48,18 @@ class LongReads:
         """
         self._reads: list[tuple[float, int, int, Command, OnOutcome]] = []
         """
-        A heap of the waiting reads, ordered by the value of ``_share`` at which each would finish.
+        A heap of the waiting reads. At the top is the read that would finish first if all reads
+        shared the connection equally.
         """
         self._current: OnOutcome | None = None
         """The callback of the read that is under way."""
 
     def add(self, read: Command, length: int, on_outcome: OnOutcome) -> None:
-        """Have *read*, whose reply has this *length*, sent again when it is its turn."""
+        """
+        Queue the command *read*, to be sent to the server again when its turn comes.
+
+        *length* is the number of characters in the reply that the server has held back.
+        """
         if on_outcome == self._ended:
             self._submit(read, self._ended)
             return

@@ -40,9 +40,9 @@ class Passwords:
         """
         Check passwords by logging in to the servers with them.
 
-        Each pair of user name and password has an entry in *accounts*, which holds the connections
-        to the servers that log in with that pair.
-        *account_for* finds or adds such an account, and returns None if there are too many.
+        *accounts* maps each pair of user name and password to an account. An account connects to
+        the servers and logs in with that pair. The function *account_for* finds or creates the
+        account for a pair; it returns None if there are too many accounts.
         """
         self._clock, self._accounts, self.account_for = clock, accounts, account_for
         self._guessing = Guessing(clock.seconds)
@@ -74,7 +74,7 @@ class Passwords:
             self._waiting.pop(who, None)
 
     def _try_next(self) -> None:
-        """Begin further checks, oldest first, but prefer hosts that have none under way."""
+        """Start waiting checks, oldest first, but prefer hosts for which no check is running."""
         while len(self._tried) < TRIED_TOGETHER and (
             ready := [who for who in self._waiting if who not in self._tried]
         ):
@@ -102,7 +102,7 @@ class Passwords:
             judged()
 
     def _tell(self, who: _Who, password: bytes, login: Login | None) -> None:
-        """Answer all attempts of *who* that have offered this *password*."""
+        """Answer each waiting attempt that offered *password* for the host and user in *who*."""
         self._tried.remove(who)
         for attempt in [one for one in self._waiting.get(who, ()) if one.password == password]:
             if login is STRANGER:

@@ -120,7 +120,11 @@ class ProxyProcess:
         self._listening = self._listen(options.listen, self._proxy)
 
     def run(self) -> None:
-        """Serve clients. SIGINT, SIGTERM and SIGHUP stop it cleanly, a second signal at once."""
+        """
+        Serve clients until SIGINT, SIGTERM or SIGHUP arrives.
+
+        The first signal lets pending requests finish. A second signal stops the proxy at once.
+        """
         self._begin_log()
         self._proxy.internal_errors.start()
         # Under nohup, SIGHUP stays ignored.

@@ -39,8 +39,8 @@ every server.
 """
 CLIENT_BYTES_MAX = 256 * 2**20
 """
-The most memory that all clients may hold together. On a small host, the limit is lower. See
-:class:`Budget`.
+The limit, in bytes, on the total memory that the proxy uses for all its clients. On a host with
+little memory, the limit is lower. See :class:`Budget`.
 """
 CHECK_SECONDS = 1.0
 """How often the proxy closes unused accounts, and logs changes of its readiness."""
@@ -49,7 +49,7 @@ REASONS_MAX = 32
 UNUSED_CHECKS = 60
 """
 The number of periodic checks (see CHECK_SECONDS) after which an account without clients is closed.
-If the servers have not accepted its login, it is closed at the first check.
+An unused account whose login the servers have not accepted is closed at the first check.
 """
 
 
@@ -86,11 +86,11 @@ class Proxy(Factory):
         self._passwords = Passwords(around.clock, around.log, self.accounts, self._account_for)
         self._numbers = count(1)
         self._unused: Counter[Credentials] = Counter()
-        """For each account without clients, the number of checks at which it has had none."""
+        """For each account without clients, how many periodic checks in a row found it unused."""
         self._closed: Counter[str] = Counter()
         """
-        The retries, timeouts and switches of the accounts that were closed, so that the metrics
-        still include them.
+        The counts of retries, timeouts and server switches from accounts that are now closed. They
+        are kept so that the totals in the metrics do not drop.
         """
         self._logged: deque[str | None] = deque(maxlen=REASONS_MAX)
         """
@@ -108,11 +108,11 @@ class Proxy(Factory):
 
     @override
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
-        """Return a new connection; above the limit, one that only reports an error."""
+        """Return a new connection. If there are too many already, it only sends an error."""
         return self.accounts[()].port.buildProtocol(addr)
 
     def why_not_ready(self) -> str | None:
-        """Say why commands would have to wait; None if they need not."""
+        """Return the reason why the proxy is not ready to serve commands, or None if it is."""
         if self.is_stopping:
             return "it is stopping"
         admitted = [one for one in self.accounts.values() if one.is_admitted]
@@ -127,7 +127,7 @@ class Proxy(Factory):
         return f"it can use no server: {upstream.reasons()}"
 
     def take_login(self, own: Credentials) -> None:
-        """Use the login *own* for checking the servers' health. Clients stay connected."""
+        """Replace the login that the proxy uses for its health checks. Clients stay connected."""
         if self._account_for(own) is None:
             raise ConfigError(f"it has no room for its new login: {ACCOUNTS_MAX} are in use")
         self._unused[self._own] = UNUSED_CHECKS  # Close the old account once it is unused.
@@ -135,7 +135,7 @@ class Proxy(Factory):
 
     @property
     def is_own_login_refused(self) -> bool:
-        """Whether the servers refuse the password in its configuration."""
+        """Whether the servers refuse the proxy's own login, which it uses for health checks."""
         return bool(self._own) and self.accounts[self._own].login is STRANGER
 
     def abandoned_servers(self) -> dict[str, str]:

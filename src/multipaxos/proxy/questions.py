@@ -23,7 +23,7 @@ from multipaxos.proxy.upstream import ServerCall
 
 
 def is_forwarded(action: Action) -> bool:
-    """Tell whether *action* is a question for a server."""
+    """Tell whether *action* is a command, such as INFO, that the proxy forwards to a server."""
     if not isinstance(action, Ask):
         return False
     return action.name.startswith(FORWARDED) and not (action.name == "CLIENT|LIST" and action.words)
@@ -33,9 +33,10 @@ def forward(
     asked: Ask, account: Account, caller: ConnectionState, on_reply: Callable[[resp.Reply], None]
 ) -> Callable[[], object]:
     """
-    Send the command *asked* to a server, and call *on_reply* with the reply.
+    Forward the command in *asked* to a server. Return a function that cancels the forwarding.
 
-    The proxy first adds its own information to the reply. Return a function that cancels the call.
+    When the server replies, the proxy adds its own information to the reply, and passes the result
+    to *on_reply*.
     """
 
     def answered(outcome: Outcome) -> None:

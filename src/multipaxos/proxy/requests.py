@@ -1,9 +1,9 @@
 """
-Gives the requests of a proxy's clients their ids, and sends them to a server.
+Assigns ids to the requests of a proxy's clients, and sends the requests to a server.
 
-A request id consists of a client id and a sequence number. The servers remember the last result of
-each client id, so that a retry is not applied twice; such a client id is called a *session*. A
-*call* is one request under one id, which may be sent to several servers in turn.
+A request id consists of a client id and a sequence number. The servers remember the last result for
+each client id, so that a retry is not applied twice. A client id is also called a *session*. A
+*call* is one request under one id, and may be sent to several servers in turn.
 """
 
 from collections.abc import Callable
@@ -55,8 +55,8 @@ class Submission:
     began_at: float
     on_overdue: OnOutcome | None = None
     """
-    If set, this is called when the timeout passes, and the request goes on waiting for its real
-    outcome.
+    An optional callback for when the request times out. If it is set, a write that a server may
+    have received does not fail at the timeout, but goes on waiting for its real outcome.
     """
     is_divisible: bool = False
     call: ServerCall | None = None
@@ -78,8 +78,8 @@ class Sessions:
         self._ids = RequestIDPool(lambda: f"{name}.{next(numbers)}")
         self._holding: list[RequestID] = []
         """
-        The last request ids of the idle sessions for which the servers still keep a long result.
-        The next writes use these sessions first, which frees those results.
+        The last request id of each idle session whose last result is large and is still stored at
+        the servers. New writes reuse these sessions first, because that frees the stored results.
         """
         self._is_planned = False
         """Whether a timer is set to free the long results that the servers still keep."""
@@ -89,11 +89,11 @@ class Sessions:
 
     @property
     def is_idle(self) -> bool:
-        """Whether all requests have ended, and all long results are released."""
+        """Whether all requests have ended, and no large result is left to free at the servers."""
         return not (self._upstream.requests or self._is_planned or self.pausing)
 
     def submit(self, submission: Submission) -> None:
-        """Have the command of *submission* sent with the next flush, under a new id."""
+        """Queue the command of *submission* under a new id. The next flush will send it."""
         command, sent = submission.command, list[Submit]()
 
         def make(number: int) -> Submit:
@@ -101,8 +101,8 @@ class Sessions:
                 sent.append(self._named(number, command))
                 sent[0].is_divisible = submission.is_divisible
             if submission.is_withdrawn and call.is_write:
-                # Send an empty request under the same id. It changes nothing, and its answer shows
-                # whether an earlier attempt was applied.
+                # The write is no longer wanted, so send an empty request under its id. That request
+                # changes nothing, and its answer shows whether an earlier attempt was applied.
                 return replace(sent[0], command=NOTHING, rest=())
             return sent[0]
 
@@ -123,7 +123,7 @@ class Sessions:
         self.submit(Submission(command, on_outcome, self._around.clock.seconds()))
 
     def _failed(self, submission: Submission, call: ServerCall, outcome: Outcome) -> None:
-        """Handle a refusal, an unknown *outcome* or an error: try again, or pass it on."""
+        """Retry a *submission* that did not succeed, or report the outcome to its callback."""
         clock = self._around.clock
         has_time = clock.seconds() - submission.began_at < self._around.timeout_seconds
         if _needs_new_id(call, outcome) and has_time and not submission.is_withdrawn:
@@ -146,8 +146,8 @@ class Sessions:
         """Give *command* a new request id, and return the message that submits it."""
         if self._holding and not _MACHINE.is_read(command):
             self._ids.release(self._holding.pop())
-        # This request has not been sent yet, so no entry of the replicated log before the one in
-        # progress can hold it.
+        # `since` is the number of the first entry of the replicated log that could hold this
+        # request. The request has not been sent yet, so use the entry that is now being decided.
         since = self._around.servers.progress.link
         call = Submit(number, *self._ids.take(), since, command, is_divisible=False)
         if type(command) is LongRequest:
@@ -182,9 +182,9 @@ class Requests:
     """
     Submits the requests of a proxy's clients to a server, and reports their outcomes.
 
-    It implements :class:`~multipaxos.front_end.requests.interface.Requests`. The ids that the front
-    end passes in are used only within the proxy. The servers get the ids that :class:`Sessions`
-    assigns.
+    It implements :class:`~multipaxos.front_end.requests.interface.Requests`. The request ids that
+    callers pass to its methods are used only within the proxy. The servers see different ids, which
+    :class:`Sessions` assigns.
     """
 
     def __init__(
@@ -226,7 +226,7 @@ class Requests:
         will_flush: bool = False,
         on_overdue: OnOutcome | None = None,
     ) -> None:
-        """Have *command* applied once, by whichever server can."""
+        """Submit *command* to the cluster. It is applied at most once, even if it is resent."""
         self._waiting[request_id] = on_outcome
         tell, now = partial(self._tell, request_id), self._clock.seconds()
         self._submissions[request_id] = one = Submission(
@@ -256,14 +256,15 @@ class Requests:
         self._waiting.pop(request_id, None)
 
     def withdraw(self, request_id: RequestID) -> None:
-        """Drop a request. If it was already sent, only find out whether it was applied."""
+        """Cancel a request. If it was already sent, it may still take effect."""
         self.take_back(request_id, is_shared=False)
 
     def take_back(self, request_id: RequestID, *, is_shared: bool) -> bool:
         """
         Drop a request if it has reached no server yet, and tell whether it was dropped.
 
-        If a server may have it and it is a write, report it to *on_open_write*.
+        A write that cannot be dropped may still take effect, so it is reported to the
+        ``on_open_write`` callback.
         """
         submission = self._submissions.get(request_id)
         if submission is None:
@@ -275,7 +276,12 @@ class Requests:
         return False
 
     def revoke(self, request_id: RequestID, since: int) -> None:  # noqa: ARG002 - as in submit
-        """Stop sending a pop to any server. If it was applied, the caller puts the element back."""
+        """
+        Try to cancel a request that pops an element for a blocked client, as for BLPOP.
+
+        The command is not sent to any further server. If it turns out to have been applied, the
+        caller must put the popped element back.
+        """
         if submission := self._submissions.get(request_id):
             submission.is_withdrawn = True
             self._drop_if_unsent(request_id, submission)

@@ -37,14 +37,15 @@ prefers another one.
 """
 PATIENCE_DECAY = 0.7
 """
-The factor by which a server's extended ping timeout shrinks with each quick answer.
+The factor by which a server's ping timeout shrinks with each quick answer.
 
-After a slow answer, the timeout is raised to twice the time that this answer took. It never shrinks
-below PATIENCE_SECONDS.
+A slow answer raises the timeout to twice the time that the answer took. Quick answers then bring
+the timeout back down, but never below PATIENCE_SECONDS.
 """
 SILENCE_SECONDS_MAX = 8.0
 """
-How long a ping may be overdue before the proxy reconnects, instead of waiting minutes for TCP.
+How long the answer to a ping may be overdue before the proxy reconnects. TCP itself would take
+minutes to notice a dead connection.
 """
 REFUSED_SECONDS = 5.0
 """The pause before a login that was refused is tried again."""
@@ -67,7 +68,7 @@ class Receiver:
     """Parses the replies that arrive on one socket, and passes them to a server connection."""
 
     def __init__(self, connection: "ServerConnection") -> None:
-        """Read for *connection*."""
+        """Prepare to parse replies and to pass them to *connection*."""
         self.connection: ServerConnection | None = connection
         """
         The connection that gets the replies; None once that connection has closed this socket.
@@ -100,7 +101,7 @@ class Surroundings:
     servers: Servers
     clock: Scheduler
     dial: Callable[[Endpoint, Receiver], Wire]
-    """Opens a socket to a server. It must not call the receiver before it has returned."""
+    """A function that opens a socket to a server. It must return before the receiver is called."""
     log: Log
     timeout_seconds: float
     """How long a command waits while no server can reach a majority, before it fails."""
@@ -149,18 +150,20 @@ class ServerConnection:
         """Whether the server has refused the login."""
         self.waits = 0
         """
-        How many waits of blocked clients were sent to the server since it last answered a ping.
+        The number of calls for blocked clients (as in BLPOP) that the proxy has sent to the server
+        since the server last answered a ping.
         """
         self._next_at = -inf
         """When to send the next ping, or to connect again."""
         self.wary_until = -inf
         """
-        Until this time, the server is not preferred even if it is the master, because it recently
-        stopped answering.
+        The time until which this server loses the preference that the proxy normally gives to the
+        master. It is set when the proxy leaves the server because it stopped answering.
         """
         self.shunned_until = -inf
         """
-        Until this time, any other server is preferred, because this server could not serve a call.
+        The time until which the proxy avoids this server, if any other can be used. It is set when
+        the server was unable to do what the proxy asked.
         """
         self._patience = PATIENCE_SECONDS
         """How long this server may take to answer a ping."""
@@ -175,7 +178,7 @@ class ServerConnection:
 
     @property
     def is_silent(self) -> bool:
-        """Whether an answer is overdue."""
+        """Whether the server's answer to the last ping is overdue."""
         return self._around.clock.seconds() > self._due_at
 
     @property
@@ -268,7 +271,7 @@ class ServerConnection:
         self.wire.send(login + pack("MULTIPAXOS", "HELLO", *identity))
 
     def _learn(self, status: Status) -> None:
-        """Take the server's *status*, and with it the cluster's newest chain, link and members."""
+        """Store *status*, and use it to update the proxy's view of the chain and the members."""
         servers, told = self._around.servers, read_member_list(status.members)
         needed = self._around.clock.seconds() - (self._next_at - PING_SECONDS)
         ample = min(2 * needed, SILENCE_SECONDS_MAX)

@@ -49,13 +49,14 @@ NO_VERDICT = resp.error("CLUSTERDOWN not done: no server has checked this passwo
 
 
 class ProxySession(Session):
-    """Finds the account of a client's login, and asks a server for what only a server knows."""
+    """Serves one client of the proxy: handles its logins, and forwards commands such as INFO."""
 
     def __init__(self, connection: ClientConnection, first: Account, passwords: Passwords) -> None:
         """
-        Begin in the account *first*, which is for clients without a password.
+        Prepare to serve the client on *connection*.
 
-        *passwords* checks the client's logins, and finds the accounts for them.
+        *first* is the account that the client uses until it logs in with a password. *passwords*
+        checks each login, and finds the account for it.
         """
         self._connection, self._intake = connection, connection.intake
         self._account = self._first_account = first
@@ -72,7 +73,7 @@ class ProxySession(Session):
 
     @override
     def log_in_without_password(self, certificate: str | None) -> None:
-        """Serve the client once a server has said whether it needs a password."""
+        """Wait until a server has said whether clients need a password, then serve this client."""
         account = self._account
 
         def judged(error: resp.Reply) -> None:
@@ -140,9 +141,10 @@ class ProxySession(Session):
 
     def _execute(self, actions: list[Action], begin: int) -> None:
         """
-        Run EXEC, after a server has answered the queued commands such as INFO.
+        Run EXEC. First get a server's reply to each queued command that must be forwarded.
 
-        Each such command in *actions*, from the index *begin* on, is replaced by its reply.
+        INFO is such a command. *actions* holds the transaction's commands, and each forwarded one
+        is replaced there by its reply. Those before the index *begin* have already been handled.
         """
         connection, caller = self._connection, self._intake.caller
 
@@ -164,7 +166,8 @@ class ProxySession(Session):
     def _become(self, action: Become) -> None:
         before, after = self._intake.caller, action.caller
         self._connection.dispatcher.perform(action)
-        if after.login is not before.login and after.login is after.first_login:  # RESET
+        # RESET takes the client back to the login with which it began.
+        if after.login is not before.login and after.login is after.first_login:
             self._move_to(self._first_account)
         elif after.name != before.name:
             self._account.name(after, after.name)
@@ -174,8 +177,8 @@ class ProxySession(Session):
     def _log_in(self, asked: LogIn) -> None:
         """Have the servers check the password in *asked*, and reply to the client."""
         if len(asked.password) > STRANGERS_ARGUMENT_BYTES_MAX:
-            # If it got a password this long, a server would close the connection without an answer.
-            # The check would never end, and this user's next logins would wait behind it for ever.
+            # Refuse here, because a server would close the connection without answering such a long
+            # password. The check would never end, and would block this user's later logins.
             self._reply(WRONG_PASSWORD)
             return
 
@@ -230,9 +233,10 @@ class ProxySession(Session):
 
     def _await_verdict(self, account: Account, then: Callable[[resp.Reply], None]) -> None:
         """
-        Call *then* once the servers have accepted or refused the credentials of *account*.
+        Wait until the servers have accepted or refused the credentials of *account*.
 
-        Its argument is an error if no server has answered in time, and otherwise empty.
+        The callback *then* is called with empty bytes once they have answered, or with an error
+        reply if no server has answered in time.
         """
         timeout = Timeout()
 

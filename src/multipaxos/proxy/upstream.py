@@ -23,25 +23,26 @@ from multipaxos.thresholds import SHORT_CHARACTERS
 
 TICK_SECONDS = 0.1
 SHUN_SECONDS = 1.0
-"""After a server could not serve a call, all other servers are preferred to it for this long."""
+"""How long the proxy avoids a server that was unable to serve a call, if another can be used."""
 WARY_SECONDS = 10.0
 """
-After a master has stopped answering, it is not preferred for this long.
+How long a master that has stopped answering loses the preference that the proxy gives to masters.
 
-The reason is that it may soon answer pings again, which are short, while the network still loses
-all long packets to it.
+An answer to a ping is not enough to restore the preference. Pings are small, and may get through
+while the network still loses all large packets to that server.
 """
 RESUMED_SECONDS = 1.0
 """
-How long a call must go without an outage before its timeout is reset. This applies only to calls
-other than requests, such as a blocked client's wait, which may live through several outages.
+The time after which an outage counts as over. If a call gets stuck again later than this, its
+timeout starts afresh. This does not apply to requests. It is meant for long-lived calls, such as a
+blocked client's BLPOP, which may last through several outages.
 """
 BYTES_UNDER_WAY = 4 * 2**20
 """The limit on the total size of the requests under way. Further requests wait in a queue."""
 WAITS_TOGETHER = 128
 """
-The most waits of blocked clients that are sent to a server between two pings. Thousands at once
-would stall the server.
+The maximum number of calls for blocked clients (as in BLPOP) that are sent to a server between two
+pings. Thousands at once would stall the server.
 """
 RESTORED = Unknown(reason="the cluster was restored or recovered meanwhile")
 
@@ -63,13 +64,14 @@ class ServerCall:
     """Whether this call asks the server to wait on behalf of a blocked client, as for BLPOP."""
     on_overdue: Callable[[Unknown], None] | None = None
     """
-    If this is set, a write that a server may have received is not given up at its deadline. This
-    function is called instead, and the call goes on waiting.
+    An optional callback for a write that passes its deadline after a server may have received it.
+    With this callback, the write goes on waiting for its outcome. Without it, the write ends with
+    an unknown outcome.
     """
     is_overdue: bool = False
     number: int = 0
     open: int = 0
-    """How many attempts were sent and not refused, so that they may still take effect."""
+    """The number of attempts that may still take effect: those that were sent and not refused."""
     deadline: float = inf
     """The time at which to give up; infinite while a server is working on the call."""
     stuck_at: float = -inf
@@ -89,10 +91,11 @@ class Upstream:
         notices: Callable[[], Iterable[Message]],
     ) -> None:
         """
-        Connect soon. *on_change* is called whenever the state of a server may have changed.
+        Start connecting to the servers in the next turn of the event loop.
 
-        *notices* returns the notices to send before the next calls. *on_switch* is called when a
-        different server comes into use. The next notices must then repeat all that the previous
+        *on_change* is called whenever the state of a server may have changed. *notices* is a
+        function that returns the notices to send before the next calls. *on_switch* is called when
+        the proxy switches servers. After a switch, *notices* must repeat all that the previous
         server was told.
         """
         self._credentials, self._around, self._clock = credentials, around, around.clock
@@ -117,7 +120,7 @@ class Upstream:
         self._unsent: dict[ServerCall, None] = {}
         """The calls to be sent with the next flush."""
         self._unsent_waits: OrderedDict[ServerCall, None] = OrderedDict()
-        """The calls for blocked clients that have yet to be sent, a few at a time."""
+        """The unsent calls for blocked clients. They are sent in batches: see WAITS_TOGETHER."""
         self._retried: dict[ServerCall, Refused | Unknown] = {}
         """
         The calls to be sent again at the next tick, each with the refusal or unknown outcome that
@@ -172,7 +175,8 @@ class Upstream:
         if self._unsent or self._unsent_waits or self._retried or self._queued:
             for table in (self._unsent, self._unsent_waits, self._retried, self._queued):
                 table.pop(call, None)
-        call.on_outcome = lambda _: None  # This also breaks a cycle that may hold a long command.
+        # Drop the callback, to break a reference cycle that could keep a large command in memory.
+        call.on_outcome = lambda _: None
         return True
 
     def flush_soon(self) -> None:
@@ -216,7 +220,7 @@ class Upstream:
             self.connections.popitem()[1].close("")
 
     def _admit(self, call: ServerCall) -> bool:
-        """Count *call* among the requests under way, if the limits allow; tell whether they do."""
+        """Add *call* to the requests under way and return True, or return False if at a limit."""
         sizes = self._sizes
         if fits := len(sizes) < SUBMITTED_MAX and sum(sizes.values()) < BYTES_UNDER_WAY:
             self.calls[call.number], self._unsent[call], sizes[call] = call, None, call.size
@@ -305,8 +309,8 @@ class Upstream:
         self._send_later(self.calls.values())
         known, self._chain = self._chain, connection.chain
         if known not in ("", connection.chain):
-            # The cluster was restored, so end all calls with an unknown outcome. A retry is unsafe,
-            # because the restored data may have a request's effect but no record of its id.
+            # The cluster was restored, so end every call and report its outcome as unknown. A retry
+            # is unsafe: the restored data may include a request's effect but no record of its id.
             for call in tuple(self.calls.values()):
                 self._end(call, RESTORED)
         self._on_switch()
@@ -328,8 +332,8 @@ class Upstream:
             return
         call.open -= isinstance(outcome, Refused) or outcome.code is Code.NOT_PROPOSED
         is_temporary = outcome.code in TEMPORARY or outcome.reason in REASONS
-        # A refusal covers only this attempt. An earlier attempt with the same id may still take
-        # effect.
+        # Even if this attempt at a write was refused, an earlier attempt with the same id may still
+        # take effect. In that case the outcome is still open, so the write is retried.
         is_open = isinstance(outcome, Unknown) or (call.is_write and call.open)
         if outcome.code in SETTLED or not (is_temporary or is_open):
             self._end(call, outcome)

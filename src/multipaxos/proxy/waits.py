@@ -1,9 +1,9 @@
 """
-Blocking commands at a proxy. Each is a wait at a server, followed by an ordinary request.
+Runs blocking commands, such as BLPOP, at a proxy. Each command takes two steps.
 
-The wait only tells the proxy when an element may be there, and the request then pops it. The
-client's timeout can end only the wait, never the pop. So no client gets nil while a pop may still
-take an element for it.
+The first step is the *wait*: the proxy asks a server to tell it when an element may be available.
+The second is the *pop*: an ordinary request that takes the element. The client's timeout can end
+only the wait, never the pop. So no client gets nil while a pop may still take an element for it.
 """
 
 from dataclasses import dataclass
@@ -79,7 +79,7 @@ class Waits:
                 self._upstream.flush_soon()
 
     def _pin(self, waiter: Waiter, outcome: Outcome) -> None:
-        """Replace each ``$`` in the command of *waiter* by the id that was read for it."""
+        """Replace each ``$`` in the waiter's XREAD by that stream's last id, from *outcome*."""
         if isinstance(outcome, Chosen) and isinstance(outcome.result, tuple):
             waiter.command = pinned(waiter.command, outcome.result)
             streams = sum(not isinstance(one, Failure) for one in outcome.result)

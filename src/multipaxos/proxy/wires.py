@@ -1,4 +1,8 @@
-"""Real sockets to the servers. They use the client library's TLS, and so trust the same CAs."""
+"""
+The proxy's real sockets to the servers, with or without TLS.
+
+They share their TLS code with the client library, so the proxy trusts the same CAs as that library.
+"""
 
 import ssl
 from contextlib import suppress
@@ -23,7 +27,7 @@ class TcpWire(Protocol):
     """A TCP connection to a server."""
 
     def __init__(self, reactor: Any, server: Endpoint, receiver: Receiver) -> None:
-        """Start to connect to *server*. *receiver* is told of all incoming data and the close."""
+        """Start to connect to *server*. Incoming data and disconnects go to *receiver*."""
         self._receiver = receiver
         self._tcp: Any = None
         self._early: list[bytes] | None = []

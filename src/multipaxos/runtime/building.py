@@ -1,4 +1,4 @@
-"""Builds a server from its options: state machine, storage and protocol object."""
+"""Builds a server from its options, with its state machine, its storage and its Paxos replica."""
 
 import os
 from collections.abc import Callable, Sequence
@@ -43,11 +43,11 @@ def build_server(
     tell: Callable[[str], None] = lambda _: None,
 ) -> Server:
     """
-    Return the server that *options* describe, with its state loaded, on *reactor*.
+    Build the server that *options* describe, and load its saved state.
 
-    Trace events go to *sinks*, and to the trace file if there is one. *on_halt* receives the reason
-    if the server stops by itself, and *tell* receives warnings for the operator. Raises
-    NotStartedError, ConfigError or StorageError.
+    The server runs on the event loop *reactor*. Trace events go to *sinks*, and to the trace file
+    if there is one. *on_halt* receives the reason if the server stops by itself, and *tell*
+    receives warnings for the operator. Raises NotStartedError, ConfigError or StorageError.
     """
     clock = BootTimeClock(reactor)
     with ExitStack() as on_failure:
@@ -85,7 +85,7 @@ def _open_trace(path: Path) -> Sink:
 
 def _give_backup(replica: BaseReplicatedValue, path: Path) -> None:
     """
-    Give *replica* the backup file at *path*, if it exists, to start a new cluster from.
+    If there is a backup file at *path*, give it to *replica* as the initial data of a new cluster.
 
     If the cluster has been started already, the file has served its purpose and is deleted.
     """
@@ -164,8 +164,8 @@ def _make_replica(
 ) -> BaseReplicatedValue:
     settings = options.config.settings
     if options.transport == "tcp":
-        # Over TCP, a member whose connection has failed pauses before it tries again. So a server
-        # that starts a new cluster must wait longer to hear from all members.
+        # A server that starts a new cluster waits for a while to hear from all members. Over TCP
+        # it must wait longer, because a member pauses before it retries a failed connection.
         grace_seconds = settings.founding_grace_seconds + RETRY_SECONDS_MAX
         settings = replace(settings, founding_grace_seconds=grace_seconds)
     replica = compose(options.strategies)(

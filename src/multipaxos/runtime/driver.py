@@ -1,5 +1,5 @@
 """
-The driver: it hands events to the protocol and performs their effects in a safe order.
+The driver passes events to the Paxos protocol, and performs the resulting effects in a safe order.
 
 An event is a message, a timer or a client's request. The protocol does no input or output itself.
 It returns the event's effects in an *outbox*: a save to disk, messages, timers and answers to
@@ -34,38 +34,38 @@ Ts = TypeVarTuple("Ts")
 
 SLOW_SECONDS = 0.01
 """
-The duration from which a save counts as slow.
+A save to disk counts as slow if it takes at least this many seconds.
 
-After a slow save, the next one runs in the background. Otherwise it runs in the event loop, which
-costs less processor time.
+After a slow save, the next save runs in the background. After a fast one, the next save runs in the
+event loop, which costs less processor time.
 """
 SLOW_FOR_READERS_SECONDS = 0.0015
 """
-The duration from which a save counts as slow if reads were answered since the previous save.
+The threshold that replaces SLOW_SECONDS if the server has answered reads since its last save.
 
-It is lower than SLOW_SECONDS, because a save in the event loop delays reads.
+It is lower because a save that runs in the event loop delays reads.
 """
 PATIENCE_SECONDS = 1.0
 """
-How long the server keeps running during a background save. It then blocks until the save ends.
+The number of seconds for which a background save may run before the server blocks to wait for it.
 
-Blocking limits the number of waiting events, and keeps a server whose disk hangs from looking
-healthy.
+Blocking limits the number of events that queue up. It also keeps a server with a hung disk from
+looking healthy.
 """
 LONG_PATIENCE_SECONDS = 10.0
 """
-The time limit that replaces PATIENCE_SECONDS for a large save, which may have about 1 GB.
+The time limit that replaces PATIENCE_SECONDS for a large save, which may write about 1 GB.
 
-Such a save holds a long link, a checkpoint of the whole state, or the data that a peer has sent so
-that this server can catch up.
+A large save writes a big log entry, a checkpoint of the whole state, or a snapshot received from a
+peer.
 """
 
 ASKS = 4
 """
-The maximum number of times that a starting server asks a peer whether its disk is an old copy.
+The maximum number of times that a starting server asks a peer how many saves the server had made.
 
-The peer's answer says how many saves this server had made before it stopped. After the last
-attempt, the protocol starts without the answer.
+If the peer knows of more saves than the server's disk shows, the disk was replaced by an old copy.
+If the last attempt goes unanswered, the protocol starts anyway.
 """
 
 SUSPECTING = frozenset(
@@ -80,9 +80,9 @@ The timers whose expiry makes the protocol assume that a message was lost or a p
 It is always safe to delay them, and the driver does so while peers are busy with a long message.
 """
 DELAY_SECONDS_MAX = 60.0
-"""The longest that one of the SUSPECTING timers is delayed for busy peers."""
+"""The maximum delay, in seconds, of a timer in SUSPECTING while servers are busy."""
 RECHECK_SECONDS = 0.1
-"""While a long link is being applied, a delayed timer checks at this interval whether to fire."""
+"""How often, in seconds, a timer that is delayed by a slow log entry checks whether it may fire."""
 
 _START, _SAVE = object(), object()
 """
@@ -128,20 +128,21 @@ class Driver:
     """
     Runs one server's protocol object (*replica*) with a real or simulated disk, network and clock.
 
-    Invariant (SavedBeforeSent): no effect of an outbox is performed before its save returns, except
-    those that the protocol has put into *before_save*.
+    For each event, the protocol returns an *outbox* of effects, which may include a save to disk.
+    Invariant (SavedBeforeSent): the other effects are performed only after that save has finished.
+    Only the effects in the outbox's *before_save* do not wait.
 
-    The *worker* saves in the background while the disk is slow, and when a save is large. New
-    events then wait in a backlog, so the protocol still sees one event after the other, each with
-    all its effects.
+    If the disk is slow or a save is large, the *worker* runs the save in the background. New events
+    meanwhile wait in a backlog, so each event is still finished before the next one begins.
 
-    During a background save, the rest of the server keeps running, and may read the results of the
-    decided links. So a save stays in the event loop if a link counts as decided only thanks to that
-    save. The protocol reports this case in ``save_decides``. There is one exception: the result of
-    a long link is saved in the background if an earlier event has already seen that link chosen.
+    During a background save, the rest of the server keeps running, and may read the results of
+    decided log entries. That is unsafe if a decision relies on a vote that is still being saved.
+    When the protocol's ``save_decides`` says that this can happen, saves stay in the event loop.
+    The result of a large or slow entry is still saved in the background if the entry was already
+    known to be decided before the current event.
 
-    Events also wait in the backlog before the protocol starts, while the *alarm* asks the peers
-    whether this server's disk was replaced by an old copy.
+    Events also wait in the backlog before the protocol starts. During that time, *alarm* checks
+    with the peers whether this server's disk was replaced by an old copy.
     """
 
     replica: BaseReplicatedValue
@@ -161,9 +162,9 @@ class Driver:
         self.halted_for_good = False
         """Whether the protocol itself asked for the halt, so that a restart would not help."""
         self.is_starting = False
-        """Whether the protocol has yet to start, because the alarm waits for the peers' answers."""
+        """Whether the protocol's start is delayed while the peers are asked if our disk is old."""
         self.is_saving = False
-        """Whether a save is running, or the effects that precede it are being performed."""
+        """Whether a save is under way. This includes performing the *before_save* effects."""
         self.event_began = 0.0
         """When the current event began; its timers count from then."""
         self._deadlines: dict[Timer, float] = {}
@@ -172,17 +173,17 @@ class Driver:
         """How long the last save took; infinite if the next one is expected to be long."""
         self._slow_seconds = SLOW_SECONDS
         self._background: Outbox | None = None
-        """The outbox whose save is running in the background, if any."""
+        """The effects of the event whose save is running in the background, if there is one."""
         self._chosen_earlier: int | None = None
-        """The number of a long link that was known to be chosen before this event, if any."""
+        """The number of a large or slow log entry if it was decided before this event, or None."""
         self._backlog: deque[Callable[[], None]] = deque()
-        """The events that wait for a background save, or for the start."""
+        """The events that wait for a background save to end, or for the protocol to start."""
         self._arrived: list[Envelope] = []
         """The messages that came during a background save. They are handled as one event."""
 
     @property
     def is_busy(self) -> bool:
-        """Whether a new request would have to wait for a save, or until a proposal is decided."""
+        """Whether a save or a Paxos proposal is under way, so a new request would have to wait."""
         return self.is_saving or bool(self.replica.paxos.asked_to_accept)
 
     @property
@@ -191,7 +192,11 @@ class Driver:
         return self._save_seconds == inf
 
     def start(self) -> None:
-        """Start the protocol, after asking the peers whether this server's disk is an old copy."""
+        """
+        Start the protocol.
+
+        If necessary, first ask the peers whether this server's disk was replaced by an old copy.
+        """
         alarm, charter = self.alarm, self.replica.snapshot.charter
         if alarm is None or not alarm.awaits_answers:
             self._begin()
@@ -204,8 +209,9 @@ class Driver:
         """
         Submit a local client's request; the answer arrives through the host's *on_answer*.
 
-        *since* lets the protocol recognize a retry that is too old to be deduplicated. It marks
-        when the client first sent the request; see :class:`Update`.
+        *since* is the number of the log entry that was in progress when the client first sent the
+        request. The protocol remembers only recent requests, and uses this number to tell whether
+        it may have forgotten an earlier attempt; see :class:`Update`.
         """
         found = self.read_at_once({request_id: command}) if self.is_busy else {}
         if found:
@@ -242,7 +248,8 @@ class Driver:
         """
         Cancel all timers and ignore further events; report *reason*, if any, to the observer.
 
-        A background save is completed. Storage stays open: its owner closes it.
+        If a save is running in the background, wait for it. The storage is left open for its owner
+        to close.
         """
         self.halted = True
         self._end_wait()
@@ -284,9 +291,10 @@ class Driver:
 
     def read_at_once(self, commands: Mapping[T, Command]) -> dict[T, Result]:
         """
-        Answer those *commands* that are reads which this server may serve under its lease.
+        Return the results of the reads among *commands*, if this server holds the master's lease.
 
-        This causes no protocol event, so it also works during a background save.
+        Commands that cannot be answered at once are left out. This method causes no protocol event,
+        so it also works during a background save.
         """
         lease = self.replica.lease
         if lease is None:
@@ -296,8 +304,8 @@ class Driver:
         if not found:
             return {}
         self._slow_seconds = SLOW_FOR_READERS_SECONDS
-        # Read the values first and check the lease afterwards, because the process may be paused at
-        # any moment.
+        # Check the lease only now, after reading the values. If it were checked first, the process
+        # could be paused after the check, and then read the values when the lease has expired.
         return found if self.seconds_left(lease) > 0 else {}
 
     def probe_disk(self) -> None:
@@ -307,26 +315,26 @@ class Driver:
             self._write(Save(state=state), self._timed_save)
 
     def expect_long_save(self) -> None:
-        """Expect the next save to take long, so that it runs in the background if that is safe."""
+        """Mark the next save as slow. It will then run in the background if that is safe."""
         self._save_seconds = inf
 
     def end_long_link(self, event: Callable[[T], None], effect: T) -> None:
         """
-        Tell the protocol that a thread has finished applying a long link.
+        Tell the protocol that a thread has finished applying a large or slow log entry.
 
-        *event* is the protocol's method for that, and *effect* is the thread's result.
+        *event* is the protocol method to call. Its argument is *effect*, the thread's result.
         """
 
         def learn() -> None:
-            # Note whether the link was chosen before this event. If so, our vote on it is on disk
-            # already, and the next save may run in the background.
+            # Note whether the log entry was decided before this event. If so, the decision does not
+            # depend on the next save, which may therefore run in the background.
             self._chosen_earlier = self.replica.instance if self.replica.paxos.resolution else None
             event(effect)
 
         self.run(learn)
 
     def wait_for_save(self) -> None:
-        """Return when no save runs in the background."""
+        """Block until no save is running in the background."""
         while self._background is not None:
             self._finish_save(self._background)
 
@@ -346,10 +354,10 @@ class Driver:
 
     def _save(self, outbox: Outbox, save: Save) -> bool:
         """
-        Perform the effects that need not wait for *save*, and then save.
+        Perform the effects that need not wait for the disk, and then write *save*.
 
-        Returns False if the save has failed or now runs in the background, or if the server has
-        stopped.
+        Returns True if the save has finished. Returns False if it has failed, if it continues in
+        the background, or if the server has stopped.
         """
         self.is_saving = True
         if outbox.before_save is not None:
@@ -368,7 +376,11 @@ class Driver:
         return self._write(save, self._timed_save)
 
     def _is_for_long_link(self, save: Save) -> bool:
-        """Tell whether *save* holds a long link, and no newly decided link depends on it."""
+        """
+        Tell whether *save* is for a large or slow log entry, and is safe to run in the background.
+
+        It is not safe if the decision of an entry relies on a vote that this save has yet to write.
+        """
         chosen_earlier, self._chosen_earlier = self._chosen_earlier, None
         if save.decided:
             is_long = save.decided[-1].number == chosen_earlier
@@ -383,7 +395,8 @@ class Driver:
         try:
             self._save_seconds = write(save)
         except StorageError as error:
-            # Memory may now be ahead of the disk, and must never be exposed.
+            # The state in memory may now have changes that are not on disk. Halt, so that no client
+            # or peer ever sees them.
             if not self.halted:
                 self.halt(str(error))
             return False
@@ -406,8 +419,8 @@ class Driver:
             self._send(outbox.send)
         if outbox.timers:
             self._change_timers(outbox.timers, started_at)
-        # Tell the clients that watch for changes before answering the writers. A watcher may have
-        # been handed a lock, for which many others wait.
+        # Notify the clients that watch keys before answering the clients that wrote them. A change
+        # may grant a lock to a watching client, and any delay holds up all who queue for that lock.
         for changes in outbox.changes:
             self.host.on_changes(changes)
         for answer in outbox.answers:
@@ -447,7 +460,8 @@ class Driver:
                     self.observer.timer_cancelled(timer)
 
     def _fire(self, timer: Timer) -> None:
-        # _check_reads may fire an expired lease's timer before the clock does.
+        # The clock may still have this timer scheduled, because _check_reads calls this method
+        # directly when it finds that a lease has expired. Cancel it so that it does not fire twice.
         self.clock.cancel(timer)
         if self._background is not None:
             self._backlog.append(partial(self._fire_if_unchanged, timer, self._deadlines[timer]))
@@ -463,7 +477,11 @@ class Driver:
         self.run(self.replica.timeout, timer)
 
     def _busy_seconds(self) -> float:
-        """Return how long to delay a timer while servers are busy with a long link or message."""
+        """
+        Return how many seconds to delay a timer because a server is busy; zero or less if none is.
+
+        A server is busy while it applies a slow log entry or processes a very large message.
+        """
         if self.replica.is_patient_at(self.clock.seconds()):
             return RECHECK_SECONDS
         return self.host.peers_busy_seconds()
@@ -492,10 +510,11 @@ class Driver:
 
     def _follow_alarm(self, alarm: OldCopyAlarm, envelopes: Sequence[Envelope]) -> None:
         """
-        Continue the check for an old copy of the disk, now that *envelopes* have arrived.
+        Use the incoming *envelopes* to check whether this server's disk is an outdated copy.
 
-        Each sender that has not answered yet is asked again. A waiting protocol is started once the
-        check is complete. A running protocol is told if the disk has turned out to be old.
+        A sender that has yet to answer our question about the disk is asked again when that is due.
+        If the protocol has not started yet, it starts as soon as no more answers are needed. If it
+        is running already and the disk turns out to be outdated, the protocol is told so.
         """
         alarm.judge(envelopes)
         for envelope in envelopes:
@@ -510,10 +529,10 @@ class Driver:
 
     def _begin(self) -> None:
         """
-        Start the protocol, and work off the backlog.
+        Start the protocol, and handle the events that have been waiting for it.
 
-        If the disk is an old copy, the server first drops its Paxos promises and acceptances, and
-        takes a new identity.
+        If the disk was found to be an outdated copy, the server first drops its Paxos promises and
+        acceptances, and takes a new identity.
         """
         self._end_wait()
         if self.alarm is not None and self.alarm.witness is not None:
@@ -544,7 +563,7 @@ class Driver:
         _each(self.host.on_changes, changes)
 
     def _finish_save(self, outbox: Outbox) -> None:
-        """Wait for the save of *outbox*, perform the other effects, and work off the backlog."""
+        """Wait for the background save, perform its event's effects, and handle queued events."""
         if self._background is not outbox:
             return
         worker, self._background = self.worker, None
@@ -563,8 +582,9 @@ class Driver:
             self.stop_for_fault()
             raise
         if self.replica.paxos.asked_to_accept:
-            # Submit the waiting client requests first. The peers' acceptances in the backlog may
-            # decide the current link, and the requests can then go into the next link.
+            # Submit the waiting client requests before handling the backlog. A message in the
+            # backlog may decide the current log entry. The next entry is then proposed at once, and
+            # can include these requests only if they have been submitted.
             self.host.on_idle()
         self._work_off_backlog()
         self.host.on_idle()
@@ -578,7 +598,8 @@ class Driver:
         self.receive(*arrived)
 
     def _fire_if_unchanged(self, timer: Timer, deadline: float) -> None:
-        # An event before this one may have restarted the timer, or stopped it.
+        # While this call waited in the backlog, another event may have restarted or stopped the
+        # timer. So fire it only if its deadline is still the same.
         if self._deadlines.get(timer) == deadline:
             self._fire(timer)
 

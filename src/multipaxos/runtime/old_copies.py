@@ -1,19 +1,19 @@
 """
-Detects that a server's disk was replaced by an older copy, by comparing counts of saves.
+Detects that a server's disk was replaced by an older copy.
 
 Such a server has forgotten votes (Paxos promises and acceptances), and must not vote as if nothing
 had happened. A server's *life* lasts from the creation of its stored state until that state is
 lost. A *run* lasts from a start of its process until the process ends. Each life and each run has a
 random id.
 
-Every message that a server sends carries a *save count*: its life, its run, and the number of saves
-that it has completed. Its peers remember the highest count of each run, and repeat these counts
-whenever it asks. If another run of this life completed more saves than the disk shows, the disk is
-old, and the server begins a new life.
+Every message that a server sends carries a *save count*: the ids of its life and run, and the
+number of times that it has saved its state to disk. Its peers remember the highest count of each
+run, and send these counts back when the server asks for them. If another run of the same life
+completed more saves than the disk shows, the disk is old, and the server begins a new life.
 
-The check never raises a false alarm, because a count is sent only once it is durable, and this
-run's own counts are left out. But it can miss an old copy: the peers that know may be down, or have
-restarted since.
+The check never raises a false alarm, because a save is counted only once it is durable, and the
+counts of the current run are ignored. But the check can miss an old copy: the peers that heard a
+higher count may be down, or may have restarted since.
 """
 
 from collections import defaultdict
@@ -29,20 +29,30 @@ from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 
 RUNS_KEPT = 16
-"""The highest count is remembered for this many of each peer's latest runs."""
+"""
+The number of save counts that are remembered per peer: one for each of the peer's latest runs.
+
+A run lasts from a start of the peer's process until that process ends.
+"""
 
 
 SaveCount: TypeAlias = tuple[str, str, int]
-"""A server's life, a run of its process, and how many saves that life has completed."""
+"""
+How often a server has saved its state, as a tuple: (life id, run id, number of saves).
+
+The life id changes when the server loses its stored state. The run id changes whenever the server's
+process starts.
+"""
 
 
 class OldCopyAlarm:
     """
-    Finds out whether *replica* has started from an old copy of its disk.
+    Finds out whether *replica* has started from an old copy of its disk, by asking its peers.
 
-    *run* is the id of this process, and *saves* is the number of saves on the disk. The driver
-    starts the protocol once all peers have answered, or after *wait_seconds*. If *is_restored* is
-    true, the operator has declared that the disk is old, so no peer is asked.
+    *run* is a random id of this process. *saves* is how many times the state has been saved,
+    according to the disk. The server starts the replication protocol once all peers have answered,
+    or after *wait_seconds* at the latest. If *is_restored* is true, the operator has declared that
+    the disk is old, so no peer is asked.
     """
 
     def __init__(
@@ -60,22 +70,27 @@ class OldCopyAlarm:
         self._link = replica.instance
         self.wait_seconds = wait_seconds
         self.count = None if replica.memoryless else (replica.birth, run, saves)
-        """The save count to send with messages; None while the server has no state."""
-        # A stored state without any votes is checked too, with a count of zero. A server in that
-        # state sends no count. So if a peer has heard any count for this life, the disk is old.
+        """The :data:`SaveCount` to attach to outgoing messages; None if the server has no state."""
+        # If the stored state holds no votes, `self.count` is None. Check the disk anyway, as if it
+        # showed zero saves. A server sends no count while its state is that empty, so any count
+        # that a peer has heard for this stored state proves that the disk is old.
         found = None if replica.saved is None else self.count or (replica.birth, run, 0)
         self.suspect = None if is_restored else found
         """
-        The save count at the start of this run; None if the disk need not be checked any more.
+        The :data:`SaveCount` that the disk showed when this process started.
+
+        It is compared with the counts that the peers remember. It is None if the disk needs no
+        further checking.
         """
         self.witness = replica.uid if is_restored and found else None
         """
-        The id of the peer whose answer has shown that the disk is old, or our own id with
-        *is_restored*. None if the disk is not known to be old, and again once the new life has
-        begun.
+        The id of the peer whose answer has shown that the disk is old.
+
+        If the operator has declared the disk old, this is the server's own id. It is None while the
+        disk is not known to be old, and :meth:`report` resets it to None.
         """
         self._heard: dict[PeerID, dict[tuple[str, str], SaveCount]] = defaultdict(dict)
-        """For each peer, the highest count that was heard from each of its runs."""
+        """For each peer, the highest save count received from each run of the peer's process."""
         self._asked_at: dict[PeerID, float] = {}
         """When each peer was last asked; infinite once it has answered."""
 
@@ -90,16 +105,16 @@ class OldCopyAlarm:
 
     def with_count(self, envelope: Envelope) -> Envelope:
         """
-        Add our save count to *envelope*.
+        Add this server's save count to the outgoing *envelope*.
 
-        An IAmAt, the answer to a peer's question, also gets the counts that we have heard from that
-        peer.
+        An IAmAt message also gets the save counts that this server has heard from the receiver. The
+        receiver uses them to check its own disk.
         """
         if type(envelope.message) is IAmAt:
             heard = tuple(self._heard[envelope.receiver].values())
             envelope = replace(envelope, message=replace(envelope.message, stamps=heard))
-        # The envelope is frozen, but is changed in place: copying it would cost more than the rest
-        # of this method, and the count takes no part in comparisons.
+        # Change the frozen envelope in place, because a copy would cost more than the rest of this
+        # method. That is safe: `save_count` is ignored when envelopes are compared.
         envelope.save_count = self.count  # type: ignore[misc]
         return envelope
 
@@ -132,16 +147,20 @@ class OldCopyAlarm:
 
     def awaits(self, uid: PeerID) -> bool:
         """Tell whether the disk must still be checked, and the peer *uid* has yet to answer."""
-        # A server without state need not wait here: it asks all peers anyway before it joins the
-        # cluster.
+        # `self.count` is None if the server has no state. Such a server need not wait for answers
+        # here, because it will query all peers anyway before it joins the cluster.
         return bool(self.suspect and self.count) and self._asked_at.get(uid) != inf
 
     def is_due(self, uid: PeerID, now: float) -> bool:
-        """Tell whether it is time to ask *uid* again."""
+        """Tell whether it is time to ask the peer *uid* again for the save counts it has heard."""
         return now >= self._asked_at.get(uid, -inf) + self._replica.settings.rejoin_seconds
 
     def question(self, uid: PeerID, now: float) -> Envelope:
-        """Return the question for *uid*, and note that it is asked *now*."""
+        """
+        Return a message that asks the peer *uid* which save counts it has heard from this server.
+
+        Record *now* as the time at which the peer was last asked.
+        """
         self._asked_at[uid] = now
         question = WhereAreYou(birth=self._replica.birth, release=RELEASE, asked_at=now)
         return self._replica.envelope_to(uid, question)
@@ -153,7 +172,7 @@ class OldCopyAlarm:
         return life == own_life == self._replica.birth and run != own_run and saves > own_saves
 
     def report(self) -> None:
-        """Report the old copy to the trace and the operator, as the new life begins."""
+        """Record in the trace that the disk is an old copy, and warn the operator."""
         replica, witness, self.witness = self._replica, self.witness, None
         if witness == replica.uid:
             cause, advice = "it was started with --restored", "Leave that out at the next start"

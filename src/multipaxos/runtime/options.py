@@ -56,7 +56,7 @@ class ServerOptions:
     Either "auto", which chooses UDP or TCP by a message's size, or "tcp", which never uses UDP.
     """
     is_master: bool = False
-    """Whether the server runs the strategies with which it can be elected master."""
+    """Whether master election is enabled on this server, so that it can become the master."""
     without: tuple[str, ...] = ()
     """The names of default strategies to leave out."""
     extra: tuple[str, ...] = ()
@@ -65,7 +65,7 @@ class ServerOptions:
     metrics: Address | None = None
     listen: str | None = None
     """
-    A host to listen on instead of the configured one, such as 0.0.0.0. The ports stay the same.
+    A host to listen on, such as 0.0.0.0. It replaces the configured host; the ports stay the same.
     """
     log_format: str = "text"
     """Either "text" or "json"."""
@@ -74,7 +74,7 @@ class ServerOptions:
     is_verbose: bool = False
     takes_faults: bool = False
     """
-    Whether the server reads network faults to inject from its standard input, for experiments.
+    Whether standard input tells the server which network faults to simulate, for experiments.
 
     If so, the server also exits when that input closes.
     """
@@ -91,8 +91,8 @@ class ServerOptions:
     """
     Whether the server has its process to itself; False if it is embedded in another program.
 
-    Only a server that owns its process saves in a thread, and reads its clients' sockets in
-    batches.
+    Two optimizations are used only if this is true: the state is saved to disk in a separate
+    thread, and the clients' sockets are read in batches.
     """
 
     def __post_init__(self) -> None:
@@ -104,8 +104,8 @@ class ServerOptions:
         """
         The address at which the server listens for its peers.
 
-        The server also sends from that address, so it must have the same version of IP as the
-        peers' addresses. Raises NotStartedError if that is impossible.
+        The server also sends from this address, so the address must have the same IP version as the
+        peers' addresses. Raises NotStartedError if the ``listen`` option makes that impossible.
         """
         configured = self.config.server(self.uid).peer
         if self.listen is None:
@@ -143,7 +143,8 @@ class ServerOptions:
         """
         Whether the server keeps the cluster from moving to a newer version of the state machine.
 
-        Raises NotStartedError if the environment variable has an invalid value.
+        The environment variable MULTIPAXOS_HOLD_VERSION overrides the configuration. Raises
+        NotStartedError if that variable has an invalid value.
         """
         said = os.environ.get(HOLD_VARIABLE, "").strip().lower()
         if said and said not in ANSWERS:
@@ -152,20 +153,25 @@ class ServerOptions:
 
     @property
     def strategies(self) -> tuple[str, ...]:
-        """The names of its strategies; those in KEEPS_UP cannot be left out."""
+        """
+        The names of the strategies (optional protocol features) that the server runs.
+
+        The ``without`` option cannot remove those that are listed in KEEPS_UP.
+        """
         without = tuple(name for name in self.without if name not in KEEPS_UP)
         return strategy_names(master=self.is_master, without=without, extra=self.extra)
 
     @property
     def state_path(self) -> Path:
-        """The path of its state file."""
+        """The path of the server's state file."""
         return self.directory / f"{self.uid}{SUFFIXES[self.storage]}"
 
     def _own(self, address: Address) -> Address:
-        """Return the configured *address* of a TCP port, with its host replaced by *listen*."""
+        """Return the TCP *address*. If the ``listen`` option is set, it determines the host."""
         if self.listen is None:
             return address
-        # If the peers use IPv6, 0.0.0.0 becomes "::", which for TCP includes IPv4.
+        # If `listen` is 0.0.0.0, use the host of `peer_address`. That host is "::" if the peers use
+        # IPv6, and a TCP socket on "::" accepts IPv4 connections too.
         is_everywhere = self.listen == ALL_ADDRESSES[4]
         return replace(address, host=self.peer_address.host if is_everywhere else self.listen)
 

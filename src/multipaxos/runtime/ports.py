@@ -1,8 +1,9 @@
 """
-The interfaces through which the driver uses the network, the disk, threads and the clock.
+Interfaces to the network, disk, threads and clock for the *driver*, which runs the Paxos protocol.
 
-Each has a real implementation, and a simulated one in the simulator. A *link* is an entry of the
-replicated log.
+The driver feeds events (messages, timers and client requests) to the protocol, and does the
+resulting input and output. Each interface has a real implementation, and a simulated one in the
+simulator. A *link* is an entry of the replicated log.
 """
 
 from collections.abc import Callable, Hashable
@@ -27,14 +28,14 @@ class NotStartedError(MultipaxosError):
 
 
 class Messenger(Protocol):
-    """Carries envelopes to other servers."""
+    """Sends messages to other servers."""
 
     def send(self, envelope: Envelope) -> None:
         """Send *envelope*; it may be lost, duplicated or delayed. Network errors never raise."""
 
 
 class Storage(Protocol):
-    """Keeps one server's durable state and the history of decided links."""
+    """Stores one server's durable state, and the log entries that the cluster has agreed on."""
 
     @property
     def saves(self) -> int:
@@ -63,7 +64,7 @@ class Storage(Protocol):
         """
 
     def history(self, count: int) -> list[DecidedLink]:
-        """Return the newest *count* stored decided links, oldest first."""
+        """Return the last *count* entries of the stored log, oldest first."""
 
     def close(self) -> None:
         """Release the files and the lock."""
@@ -73,7 +74,11 @@ class Worker(Protocol):
     """Runs one save at a time in the background."""
 
     def begin(self, save: Callable[[], float], on_done: Callable[[], None]) -> None:
-        """Start *save*. When it has ended, call *on_done* between two events of the driver."""
+        """
+        Start running *save* in the background, and call *on_done* when it has finished.
+
+        *on_done* is never called while the driver is in the middle of handling an event.
+        """
 
     def wait(self) -> float:
         """Block until the save has ended; return its result, or raise its exception."""
@@ -89,7 +94,11 @@ class Clock(Protocol):
         """Return the current time, counting any time that the machine was suspended."""
 
     def call_at(self, deadline: float, action: Callable[[K], None], key: K) -> None:
-        """Call ``action(key)`` once *deadline* has passed; replace a pending call for *key*."""
+        """
+        Call ``action(key)`` once *deadline* has passed.
+
+        If a call is already scheduled for the same *key*, the new call replaces it.
+        """
 
     def cancel(self, key: Hashable) -> None:
         """Cancel the call for *key*, if there is one."""
@@ -104,20 +113,24 @@ class Host:
     on_halt: Callable[[str], None]
     """Receives the reason if the driver stops by itself."""
     on_changes: Callable[[Changes | Applied], None] = lambda _: None
-    """Receives what each link has changed, for the clients that watch for changes."""
+    """Receives the changes that each log entry makes, so that watching clients can be notified."""
     on_warning: Callable[[str], None] = lambda _: None
     """Receives a sentence for the operator."""
     on_learned: Callable[[Link], None] = lambda _: None
-    """Receives each link when it is applied, before it is saved."""
+    """Receives each log entry as it is applied. The entry has not been saved yet at that point."""
     on_charter: Callable[[Charter], None] = lambda _: None
-    """Receives the cluster's members and rules. It is called before new members get any message."""
+    """Called with the cluster's members and rules, before any message is sent to a new member."""
     on_fault: Callable[[], None] = lambda: None
     """Called when an exception stops the driver; the exception still propagates."""
     on_idle: Callable[[], None] = lambda: None
-    """Called when the driver takes events again after a save in the background."""
+    """Called when a background save has finished and the driver can handle events again."""
     on_saved: Callable[[float], None] = lambda _: None
     """Receives the seconds that each save took, measured by the *stopwatch*."""
     stopwatch: Callable[[], float] = lambda: 0.0
     """Returns the time in seconds, for measuring saves."""
     peers_busy_seconds: Callable[[], float] = lambda: 0.0
-    """Returns how much longer the peers may be too busy with a long message to answer."""
+    """
+    Returns the number of seconds for which the other servers may still be slow to answer.
+
+    A server is slow to answer while it is processing a very large message.
+    """

@@ -108,7 +108,8 @@ class _Process:
         self._server: Server | None = None
 
     def start(self) -> Server:
-        # Until an observer is installed, Twisted writes its log to the original standard error.
+        # Install our log observer first. Without one, Twisted would write its log straight to the
+        # original standard error.
         globalLogBeginner.beginLoggingTo(
             [cast("ILogObserver", self._watch_log)], redirectStandardIO=False, discardBuffer=True
         )
@@ -144,8 +145,8 @@ class _Process:
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda *_: self.reactor.callFromThread(self._stop_as_told))
         if os.getpid() == 1:
-            # As process 1 of a container we inherit orphans. We start no children ourselves, so the
-            # kernel may reap them all.
+            # As process 1 of a container, we inherit orphaned processes. Have the kernel reap them.
+            # That is safe, because we start no children of our own to wait for.
             signal.signal(signal.SIGCHLD, signal.SIG_IGN)
 
     def end_undisturbed(self) -> None:
@@ -168,7 +169,8 @@ class _Process:
 
     def stop(self) -> None:
         if not self._is_ended and self.reactor.running:
-            # Defer it: the driver may be in the middle of the event that stops the server.
+            # Stop the reactor only on its next iteration, because the server may still be handling
+            # the event that led to this call.
             self.reactor.callLater(0, self.reactor.stop)
         self._is_ended = True
         self.manager.stop()
@@ -197,7 +199,8 @@ class _Process:
         return exit_code
 
     def _stop_as_told(self) -> None:
-        # The signal may arrive twice: Ctrl+C also reaches the parent, which forwards it.
+        # Ignore a repeated signal. Ctrl+C can reach us twice: once directly, and once forwarded by
+        # the parent process.
         if not (self._is_ended or self._is_finishing):
             assert self._server is not None, "the reactor runs only with a server"
             self._is_finishing = True
@@ -213,7 +216,11 @@ class _Process:
         return self.console if self._prints_all else WithoutRoutine(self.console)
 
     def _heed_input(self, server: Server) -> None:
-        """Stop the server when standard input closes. Take fault settings from it, if enabled."""
+        """
+        Watch standard input, and stop the server when the input closes.
+
+        If fault injection is enabled, its settings are read from standard input too.
+        """
         take = server.take_faults if self.options.takes_faults else lambda _: None
         heed_input(self.reactor, take, self._complain, lambda: self._end_with_parent(server))
 
@@ -232,8 +239,8 @@ class _Process:
         says(Text(f"server {own.uid} of cluster {cluster}, process {os.getpid()}", style="bold"))
         if not self.options.is_brief:
             stack = stack_lines(describe(type(server.replica)), self.console.console)
-            # List the strategies (the mixins that make up the protocol) if the user has added one,
-            # to show its place among the others.
+            # The protocol is composed of mixins. List them if all output is wanted, or if the user
+            # has added a mixin and needs to see where it comes in the order.
             shows_stack = self._prints_all or self.options.extra
             for line in stack if shows_stack else [more_with_verbose()]:
                 says(line)
@@ -249,7 +256,8 @@ class _Process:
             return
         # The halt itself may fail unnoticed, so first make sure that the process exits.
         exit_at_the_latest()
-        # The key is "failure" if the reactor caught the exception, as when reading a socket.
+        # If the reactor itself caught the exception (while reading a socket, for example), the
+        # event holds it under "failure" rather than "log_failure".
         failure = event.get("log_failure") or event.get("failure")
         error = None if failure is None else failure.value
         if error is not None and not is_out_of_memory(error):

@@ -39,9 +39,9 @@ BACKLOG = 4096
 
 OPENING_POLL_SECONDS = 0.01
 """
-The interval at which a new single-server cluster checks whether it can accept clients.
+The interval at which the only server of a new cluster checks whether it is ready for clients.
 
-It can once it has written the first entry of its replicated log.
+The server is ready when it has written the first entry of its replicated log.
 """
 
 FINISHING_SECONDS_MAX = 1.0
@@ -61,7 +61,11 @@ class Server(Node):
         observer: TraceObserver,
         **parts: Any,
     ) -> None:
-        """Pass the *parts* on to :class:`Node`. No socket is opened before :meth:`listen`."""
+        """
+        Create the server. No socket is opened until :meth:`listen` is called.
+
+        *parts* are further keyword arguments for :class:`Node`.
+        """
         traces = [observer] if observer.sinks else []
         watching = Observers(*traces, metrics) if metrics else None
         super().__init__(options, observer=observer, watching=watching, **parts)
@@ -119,10 +123,10 @@ class Server(Node):
 
     def when_open(self, then: Callable[[], object]) -> None:
         """
-        Call *then* as soon as the server accepts clients.
+        Call the function *then* as soon as the server accepts clients.
 
-        Usually that is at once. But at the first start of a single-server cluster, the server waits
-        until it has written the first entry of its replicated log, so that its first request works.
+        Usually that is at once. But the only server of a new cluster first writes the first entry
+        of its replicated log, because a client's request could fail before that.
         """
         if self._is_about_to_found():
             self.reactor.callLater(OPENING_POLL_SECONDS, self.when_open, then)
@@ -130,7 +134,12 @@ class Server(Node):
             then()
 
     def finish(self, then: Callable[[], None]) -> None:
-        """Stop accepting clients; call *then* when all are answered or the grace period ends."""
+        """
+        Stop accepting clients, and finish the pending requests.
+
+        The callback *then* is called when all requests are answered, or after
+        FINISHING_SECONDS_MAX at the latest.
+        """
         if self._tcp is not None:
             self._tcp.stopListening()
             self._tcp = None
@@ -160,7 +169,7 @@ class Server(Node):
     # -- internals ---------------------------------------------------------------------------------
 
     def _make_script_threads(self) -> Threads:
-        """Return the real threads in which Lua runs. The simulator overrides this."""
+        """Create the thread pool for Lua scripts. The simulator overrides this method."""
         return Threads(self.value_bytes_max)
 
     @override

@@ -1,8 +1,8 @@
 """
 A connection's state, and the actions that a connection can perform.
 
-An *action* is what the interpreter makes of a request: an object that says what the connection must
-do. A *link* is an entry of the log that the servers replicate.
+Each request of a client is turned into an *action*: an object that says what the connection must
+do.
 """
 
 from collections.abc import Mapping
@@ -47,22 +47,26 @@ class ConnectionState(NamedTuple):
     is_aborted: bool = False
     """Whether an invalid command has aborted the transaction, so that EXEC will do nothing."""
     at_exec: "ConnectionState | None" = None
-    """The state after EXEC, if a queued command such as SELECT or HELLO will change it."""
+    """
+    The state that the connection will have after EXEC. It is None unless a queued command, such as
+    SELECT or HELLO, changes the connection's state.
+    """
     watched: Map[str, int] = Map()
     """
-    For each watched key, the number of the newest link at the time of its WATCH. The keys have the
-    prefix of their database.
+    Maps each watched key to the number of the replicated log's newest entry at the time of the
+    WATCH. The keys are in their stored form, which includes the database.
     """
     conditions: tuple[Command, ...] = ()
     """
-    The conditions on the watched keys that must hold for the transaction to run. One example is
-    that no key has expired since its WATCH.
+    The conditions that must hold at EXEC for the transaction to run. For example, a watched key
+    must not have expired since its WATCH.
     """
     transaction_bytes: int = 0
     """About how much memory the watched keys and the queued actions take."""
     overhead_bytes: int = 0
     """
-    The part of *transaction_bytes* that does not count towards the size limit of a transaction.
+    The memory that the queued commands take beyond their size as JSON. It is included in
+    *transaction_bytes*, but does not count towards the size limit of a transaction.
     """
     channels: int = 0
     """
@@ -97,7 +101,7 @@ class ConnectionState(NamedTuple):
 
     @property
     def is_only_listening(self) -> bool:
-        """Whether the client subscribes in RESP2, where most commands are then forbidden."""
+        """Whether the client has subscriptions and uses RESP2, so most commands are forbidden."""
         is_listening = bool(self.channels or self.patterns or self.shard_channels)
         return is_listening and self.encoding.version < resp.NEWER_VERSION
 
@@ -124,11 +128,16 @@ class CommandRules:
     connections_max: int = 0
     names: Mapping[bytes, tuple[str, int, bool, bool]] = field(init=False, repr=False)
     """
-    The lookup table of the fast path :func:`plain_command`, by command name in upper or lower case.
+    The table in which the fast path, :func:`plain_command`, looks up a command's name. Each name is
+    listed in upper case and in lower case.
 
-    Each value has four items: the name in upper case; the word count at which the command needs no
-    parsing, or 0 if it always needs parsing; whether a value follows the key; and whether the
-    command only reads.
+    Each value has four items:
+
+    - The name in upper case.
+    - The number of words in the command's simplest form, such as 3 for ``SET key value``. A request
+      of that length needs no parsing. The number is 0 if the command always needs parsing.
+    - Whether a value follows the key.
+    - Whether the command only reads.
     """
     shaped: Commands = field(init=False, repr=False)
     """The commands whose replies need a special encoding, such as a map or a double in RESP3."""
@@ -165,13 +174,17 @@ class CommandRules:
         return PLAIN if declared is None else declared.shape_of(command)
 
     def encoding_of(self, command: Command, usual: Encoding) -> Encoding:
-        """Return the client's *usual* encoding, adapted to the reply to the valid *command*."""
+        """
+        Return the encoding for the reply to *command*, which must be valid.
+
+        That is the client's *usual* encoding, plus any special RESP types that this reply needs.
+        """
         return usual.shaped(self.shape_of(command)) if command[0] in self.shaped else usual
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Become:
-    """Replace the connection's state by *caller*, and send *reply* in that state's encoding."""
+    """Make *caller* the connection's new state, and send *reply* in the new state's encoding."""
 
     caller: ConnectionState
     reply: "resp.Reply | Ask"
@@ -179,7 +192,7 @@ class Become:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogIn:
-    """Check the *password* of *user*. If it is right, perform *then* with the new login."""
+    """Check the *password* of *user*. If it is right, log in and perform the action in ``then``."""
 
     user: str
     password: bytes = field(repr=False)
@@ -195,11 +208,14 @@ class Propose(NamedTuple):
     """
     command: Command
     encoding: Encoding | None
-    """How to encode the result. If None, the reply is the link's number and the result as JSON."""
+    """
+    How to encode the result. If None, the reply holds the result as JSON, and the number of the
+    replicated log's entry that the result reflects.
+    """
     since: int | None = None
     """
-    The number of the earliest link that could hold a previous attempt with the same request id. The
-    client supplies this number.
+    The number of the earliest entry of the replicated log that could hold a previous attempt with
+    the same request id. The client supplies this number.
     """
     is_packed: bool = False
     """Whether a reply in JSON may have binary values in base64."""
@@ -213,7 +229,7 @@ class Block(NamedTuple):
 
 class Evaluate(NamedTuple):
     """
-    Run or load a script, as *step* says.
+    Run a script if *step* is a ScriptCall, or only load it if *step* is a Compile.
 
     If *source* is None, as for EVALSHA, the script is looked up by its digest.
     """
@@ -253,25 +269,32 @@ class Watch:
 
     position: tuple[int, int]
     """
-    The position after which the stream begins: the number of a link, and the index of a change in
-    that link.
+    The position after which the stream begins. It consists of the number of an entry in the
+    replicated log, and an index into the changes that this entry made.
     """
     key: str | None
     prefix: str = ""
     database: int = 0
     is_of_register: bool = False
     """
-    Whether the state machine is the register. Its commands may omit the key, and then use the empty
-    string as their key.
+    Whether the cluster runs the "register" state machine, whose commands may omit the key. Such
+    commands use the empty string as their key, and the stream reports that key as null.
     """
     hides_keyless: bool = False
-    """Whether to leave out changes that name no key, because the user may not read all keys."""
+    """
+    Whether the stream leaves out changes that are not tied to one key. It does so for a user who is
+    allowed to read only some keys.
+    """
     is_packed: bool = False
     """Whether the client can read binary values in base64."""
 
 
 class NameKind(StrEnum):
-    """The kind of a subscription. Each value is the letter, if any, before ``subscribe``."""
+    """
+    The kind of a subscription.
+
+    Each value is the prefix of the command that subscribes, such as "p" for ``psubscribe``.
+    """
 
     CHANNEL = ""
     PATTERN = "p"
@@ -285,7 +308,7 @@ class Subscribe:
     names: tuple[str, ...]
     kind: NameKind
     ends: bool
-    """Whether to unsubscribe. Empty *names* then stand for all subscriptions of this kind."""
+    """Whether to unsubscribe. If so, and *names* is empty, all subscriptions of this kind end."""
 
 
 class Relayed(NamedTuple):
@@ -295,13 +318,17 @@ class Relayed(NamedTuple):
 
 
 class InterpretLong(NamedTuple):
-    """Interpret *request* in a thread, because it is long, and then perform its action."""
+    """Turn a long *request* into an action in a background thread, and then perform that action."""
 
     request: list[bytes]
 
 
 class Ask(NamedTuple):
-    """Answer the command *name* with the arguments *words* locally, as for INFO or ROLE."""
+    """
+    Answer a command such as INFO or ROLE locally, without the cluster.
+
+    *name* is the command's name, and *words* holds its arguments.
+    """
 
     name: str
     words: tuple[str, ...]
@@ -309,7 +336,7 @@ class Ask(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WatchKeys:
-    """Watch *keys* for the next transaction. Each has the prefix of its database."""
+    """Watch *keys* for the next transaction. Each key's name includes its database, as stored."""
 
     keys: tuple[str, ...]
 

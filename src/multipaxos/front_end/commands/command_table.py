@@ -49,7 +49,8 @@ def name_of(argument: bytes) -> str:
     """
     Return *argument* in upper case, as the name of a command.
 
-    A non-ASCII word whose upper case is ASCII keeps its case, so that it matches no command.
+    Python converts some non-ASCII letters to ASCII ones, such as "ß" to "SS". If that would make
+    the whole name ASCII, its case is left unchanged, so that it matches no command.
     """
     name = shown(argument).upper()
     return shown(argument) if name.isascii() and not argument.isascii() else name
@@ -95,7 +96,7 @@ def fitting_message(command: Command) -> Command:
 
 
 def integer(argument: bytes | str, name: str, maximum: int, *, minimum: int = 1) -> int:
-    """Parse the integer argument *name*, which must be from *minimum* to *maximum*."""
+    """Parse *argument* as an integer from *minimum* to *maximum*. Errors refer to it as *name*."""
     # int() alone would also accept signs, spaces and underscores.
     is_number = argument.isascii() and argument.isdigit() and len(argument) <= len(str(maximum))
     if is_number and minimum <= int(argument) <= maximum:
@@ -156,11 +157,12 @@ class Table(dict[str, dict[str, Entry]]):
         self, *usages: str, needs: Rights = ALL_RIGHTS, is_open: bool = False
     ) -> Callable[[Interpret], Interpret]:
         """
-        Return a decorator that declares a function for the commands with these *usages*.
+        Return a decorator that registers a function as the handler of one or more commands.
 
-        A user must have the rights given in *needs*, and also the rights to the command's keys. If
-        *is_open* is true, the table accepts more arguments than the usage line shows, and the
-        function must check them.
+        *usages* holds a usage line for each command, such as ``PING [message]``. A user must have
+        the rights given in *needs*, and also the rights to the command's keys. If *is_open* is
+        true, the table accepts more arguments than the usage line shows, and the handler must check
+        them.
         """
 
         def declare(interpret: Interpret) -> Interpret:

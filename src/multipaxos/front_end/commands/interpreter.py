@@ -83,18 +83,18 @@ def plain_command(
     request: Sequence[bytes], rules: CommandRules, rights: Rights, database: int
 ) -> Command | None:
     """
-    Return the state machine's command in *request*, by a fast path for the usual cases.
+    Convert *request* to a command of the state machine. This is a fast path for the usual cases.
 
-    Return None if the request is invalid, large or not allowed by *rights*, if it may block or
-    needs a random number, or if it is not a command of the machine. The caller must then use
-    :func:`interpret`, which also produces the error replies.
+    Return None if the request is invalid, large, or not allowed by *rights*. Also return None for a
+    command that may block, needs a random number, or does not belong to the state machine. In all
+    these cases, use :func:`interpret`, which also produces the error replies.
     """
     name, words, has_value, reads = rules.names.get(request[0], _UNKNOWN)
     if not name or name in TABLE:
         return None
     whole = b"".join(request)
-    # Leave a request that might exceed a size limit to the full interpreter. In JSON, one byte can
-    # take up to six bytes.
+    # Leave the request to interpret() if it might exceed a size limit. The factor is the worst
+    # case: escaping for JSON can turn one byte into six.
     if 6 * len(whole) > rules.value_bytes_max:
         return None
     # Nearly all requests are plain ASCII, which is decoded faster.
@@ -127,7 +127,8 @@ def _interpret(
     """Return the action for *request*. The argument *known* is its command name in upper case."""
     name, *arguments = request
     if known in _OF_BROWSERS:
-        # A cross-protocol attack: a web page can make a browser send commands in an HTTP body.
+        # This is an HTTP request, so close the connection. It may be a cross-protocol attack, in
+        # which a web page makes a browser send Redis commands in an HTTP body.
         return Quit(reply=b"")
     if not caller.is_trusted and known not in redis_commands.OPEN_TO_STRANGERS:
         raise RefusedError("NOAUTH Authentication required.")
@@ -219,7 +220,8 @@ def _outlines(name: str, rules: CommandRules) -> dict[str, Outline]:
     """
     Return the arity and the key positions of the command *name*, by subcommand.
 
-    The register machine lets clients omit the key, but its commands are still reported with one.
+    The "register" state machine lets clients omit the key. Its commands are nevertheless described
+    in the form that has a key.
     """
     form, is_ours = rules.machine.forms.get(name), getattr(rules.machine, "own_keyed", None)
     if form is None or name in TABLE:
@@ -228,7 +230,8 @@ def _outlines(name: str, rules: CommandRules) -> dict[str, Outline]:
         usages = [COMMANDS[name].usage]
     else:
         return {"": outline_of_form(form)}
-    if name in ("SPUBLISH", "SSUBSCRIBE", "SUNSUBSCRIBE"):  # Redis routes their channels as keys.
+    # Report the channels of these commands as keys, because Redis routes them like keys.
+    if name in ("SPUBLISH", "SSUBSCRIBE", "SUNSUBSCRIBE"):
         usages = [usage.replace("channel", "key") for usage in usages]
     return outlines_of(usages)
 

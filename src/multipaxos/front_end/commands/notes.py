@@ -10,10 +10,10 @@ from multipaxos.machines.state_machine import Command
 
 def note(topic: str, text: str) -> Command:
     """
-    Return a request that changes nothing, but shows *text* to all servers that apply it.
+    Return a request that changes nothing, but carries *text* to all servers that apply it.
 
-    It is a transaction with one condition and no commands. So a server of any release can apply it,
-    even if it knows nothing of notes.
+    The request is a transaction without commands, with *topic* and *text* stored as its
+    precondition. So a server of any release can apply it, even one that knows nothing of notes.
     """
     return pack_transaction({topic: text}, [])
 

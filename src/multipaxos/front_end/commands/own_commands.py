@@ -107,9 +107,9 @@ def _change_command(arguments: Sequence[bytes], rules: CommandRules) -> Command:
     """
     Return a command that changes the cluster's members or its shared settings (the rules).
 
-    Whether the change is allowed is decided when the servers apply the command. This function makes
-    only two checks that are impossible at that point: whether the addresses are valid, and whether
-    this server has the requested version of the state machine.
+    The servers decide whether the change is allowed when they apply the command. Two things cannot
+    be checked then, so they are checked here: that the addresses are valid, and that this server
+    has the requested version of the state machine.
     """
     words, machine = values(arguments, rules), rules.machine
     command = (MULTIPAXOS, *map(capitals, words[:2]), *words[2:])
@@ -222,13 +222,16 @@ _commands = msgspec.json.Decoder(list[tuple[str, ...]])
 
 def shared_pipeline(arguments: Sequence[bytes], rules: CommandRules) -> Command:
     """
-    Return the pipeline in *arguments*, or raise RefusedError if none of it can run.
+    Pack a batch of commands into one pipeline, or raise RefusedError if none of them can run.
 
     Our Python client sends the commands of several threads or tasks as one request: ``MULTIPAXOS
-    PROPOSE client sequence since MULTIPAXOS TOGETHER commands``. The last argument is a JSON list
-    of lists of strings. Each command gets its own result. If one is invalid or cannot be batched,
-    its result is :data:`~multipaxos.machines.pipelines.ALONE`, and the others still run. If binary
-    values are in base64, the word ``PACKED`` follows the list; older servers refuse that word.
+    PROPOSE client sequence since MULTIPAXOS TOGETHER commands``. *arguments* holds what follows
+    ``TOGETHER``. First come the commands, as a JSON list of lists of strings. If binary values are
+    in base64, the word ``PACKED`` follows; older servers refuse that word.
+
+    Each command gets its own result. A command that is invalid or cannot be batched gets the error
+    :data:`~multipaxos.machines.pipelines.ALONE`, which tells the client to resend it separately.
+    The other commands still run.
     """
     is_packed = list(arguments[1:]) == [b"PACKED"]
     if len(arguments) != 1 + is_packed or len(arguments[0]) > rules.value_bytes_max:
@@ -241,14 +244,17 @@ def shared_pipeline(arguments: Sequence[bytes], rules: CommandRules) -> Command:
         raise RefusedError(f"ERR at most {PIPELINE_COMMANDS_MAX} commands share a request")
     machine, now = inner(rules.machine), wall_milliseconds()
     if not (arguments[0].isascii() and b"\\u" not in arguments[0]):
-        # Equal bytes must become equal strings, however the client has written them.
+        # Normalize the arguments by converting them to bytes and back. A client can write the same
+        # bytes in several ways in JSON, and all of these must become the same string.
         decode = bytes_of if is_packed else escapes.bytes_of
         commands = [one and command_from(machine, one[0], map(decode, one[1:])) for one in commands]
     checked = [_shareable(command, machine, now) for command in commands]
     is_any_known = any(command is not LEFT_OUT for command in checked)
     if not is_any_known or (LEFT_OUT in checked and machine.refusal(LEFT_OUT) != ALONE.text):
-        # Refuse the whole batch if no command can run, or if the placeholder LEFT_OUT would not get
-        # the result ALONE. A custom machine may accept it, or give it a different error.
+        # A command that cannot run was replaced by the placeholder LEFT_OUT, which must fail with
+        # the error ALONE so that the client resends the command. A custom state machine might
+        # accept the placeholder, or give a different error. Refuse the whole batch in that case,
+        # and also if no command can run.
         raise RefusedError("ERR these commands cannot be done together")
     bounded = [machine.bounded(command, rules.value_bytes_max) for command in checked]
     return pipelines.pack(bounded, reads=all(map(machine.is_read, bounded)))
@@ -256,9 +262,10 @@ def shared_pipeline(arguments: Sequence[bytes], rules: CommandRules) -> Command:
 
 def within_bounds(command: Command, result: Result) -> Result:
     """
-    Return the *result* of the batch *command*, cut down to the limits on size and cost.
+    Return *result*, the results of a batch, after applying the limits on size and cost.
 
-    A command that exceeds them gets the result ALONE, which tells the client to send it again.
+    *command* is the whole batch. Each command in it that is affected by a limit gets the error
+    ALONE, which tells the client to resend that command separately.
     """
     if result == TOO_COSTLY and command[0] != TRANSACTION:
         # The batch was too costly as a whole, so nothing was done. Each command may still succeed
@@ -274,7 +281,11 @@ def within_bounds(command: Command, result: Result) -> Result:
 
 
 def _shareable(command: Command, machine: StateMachine, now: int) -> Command:
-    """Return *command*, with the current time added if needed; LEFT_OUT if it is unbatchable."""
+    """
+    Return *command*, with the current time added if it needs it.
+
+    If the command is invalid or cannot be part of a batch, return the placeholder LEFT_OUT.
+    """
     if not command or command[0] in DRAWN:
         return LEFT_OUT
     if machine.refusal(command) is None:

@@ -112,9 +112,9 @@ def _proposal(propose: Propose, rights: Rights, machine: StateMachine) -> Propos
     command = rights.narrowed(command, machine)
     refusal = rights.refusal(command, machine)
     if refusal is not None and command[0] in (pipelines.PIPELINE, pipelines.READS):
-        # Our client library has batched the commands of several threads in this request. Each
-        # forbidden command is replaced by a placeholder. The library then sends that command by
-        # itself, and gets the error.
+        # Our client library has batched the commands of several threads in this request. Replace
+        # each forbidden command by a placeholder that fails. The library then resends the forbidden
+        # command in a separate request, and gets the permission error.
         left_out = pipelines.LEFT_OUT
         kept = [
             left_out if rights.refusal(one, machine) else one for one in pipelines.unpack(command)

@@ -88,7 +88,7 @@ def _select(request: Request) -> Action:
 
 
 def selected(word: bytes, rules: CommandRules, rights: Rights) -> int:
-    """Return the database that SELECT *word* means, or raise RefusedError."""
+    """Parse *word*, the argument of SELECT, as a database number, or raise RefusedError."""
     try:
         database = database_number(shown(word), _databases(rules))
     except FailedError as error:
@@ -196,7 +196,7 @@ def _client_info(request: Request) -> Action:
 
 
 def client_line(own: ConnectionState, **more: object) -> str:
-    """Return the CLIENT LIST line of the connection *own*. *more* holds any extra fields."""
+    """Return a connection's line for CLIENT LIST. *own* is its state; *more* has extra fields."""
     fields = {
         "id": own.number,
         "addr": own.peer,
@@ -240,7 +240,8 @@ def _config_get(request: Request) -> Action:
     patterns = [*map(shown, request.arguments)]
     if sum(map(work_to_compile, map(spelled, patterns))) > WORK_MAX:
         raise RefusedError("REFUSED these patterns would take too long to compile: send fewer")
-    if _is_among("maxmemory", patterns):  # A proxy must ask a server for maxmemory.
+    # Only a server knows maxmemory. So return an Ask action, which a proxy forwards to a server.
+    if _is_among("maxmemory", patterns):
         return ask(request)
     return config_reply(patterns, request.rules, request.caller)
 

@@ -25,7 +25,10 @@ from multipaxos.front_end.rights import Rights
 from multipaxos.machines.state_machine import SEVENTH_VERSION, Command, Failure, Result
 
 HEAD = b"*3\r\n$10\r\nMULTIPAXOS\r\n$5\r\nPROXY\r\n$"
-"""The beginning of each request of a proxy, up to the length of its list of messages."""
+"""
+The bytes with which every request from a proxy begins. They are followed by the length in bytes of
+the encoded list of messages.
+"""
 SUBMITTED_MAX = 128
 """The most :class:`Submit` calls that may be unanswered on one connection."""
 NOT_UPGRADED = (
@@ -69,7 +72,7 @@ class Ping(Message):
 
 
 class Status(Message):
-    """The server's answer to :class:`Ping`: whether the proxy can use it, and with what rights."""
+    """The answer to :class:`Ping`: whether the proxy can use this server, and with what rights."""
 
     members: str
     """The members of the cluster, as MULTIPAXOS MEMBERS returns them."""
@@ -81,7 +84,7 @@ class Status(Message):
     value_bytes_max: int
     rights: Rights
     is_open: bool
-    """Whether the connection has its rights without a password or a certificate."""
+    """Whether the server has logged this connection in without a password or a certificate."""
     version: int = SEVENTH_VERSION
     """
     The version of the state machine that the cluster uses. A server of release 0.6.0 does not send
@@ -99,10 +102,13 @@ class Submit(Message):
     client: Annotated[str, Meta(max_length=64)]
     sequence: Count
     since: Count
-    """The number of the first link that could hold an earlier attempt with this request id."""
+    """The number of the first log entry that could hold an earlier attempt with this request id."""
     command: Words
     is_divisible: bool
-    """Whether the proxy can send the commands separately, if the server answers with DIVIDE."""
+    """
+    Whether ``command`` is a pipeline that the proxy can split up. If so, the server may answer with
+    the error DIVIDE, and the proxy then sends the pipeline's commands separately.
+    """
     rest: tuple[Raw, ...] = ()
     """
     The arguments of a long request, split into lists that the server decodes one at a time. If this
@@ -135,15 +141,17 @@ class Await(Message):
 
 class Listen(Message):
     """
-    Asks for the published messages on the channels and patterns reported in :class:`Audiences`.
+    Asks for the Pub/Sub messages that the proxy's clients have subscribed to.
 
-    The answer names a link, and has all such messages up to that link. It is GAP if the server has
-    discarded some of them. This call replaces any earlier Listen.
+    The proxy reports these subscriptions separately, in :class:`Audiences`. The answer holds the
+    number of a log entry, and all matching messages that were published up to that entry. If the
+    server has already discarded some of them, the answer is the refusal GAP. This call replaces any
+    earlier Listen.
     """
 
     number: int
     after: int | None
-    """The link after which messages are wanted; None means from now on."""
+    """The number of the log entry after which messages are wanted; None means from now on."""
     waits: bool
     """Whether the server should wait a moment for messages, if it has none yet."""
 
@@ -162,7 +170,7 @@ class Question(Message):
 
 
 class Sources(Message):
-    """Asks for the sources of the scripts with these *digests*, as far as the server has them."""
+    """Asks for the source code of the scripts with these *digests*. The server may lack some."""
 
     number: int
     digests: list[str]
@@ -170,15 +178,15 @@ class Sources(Message):
 
 class Changed(Message):
     """
-    Asks whether a watched key may have been written, before the proxy submits a transaction.
+    Asks whether a watched key may have been written since its WATCH.
 
-    The answer names a link, and takes into account all writes up to that link. A server of release
-    0.6.0 names no link in its answer.
+    The proxy sends this call before it submits a transaction. The answer includes the number of the
+    last log entry that the check covers. A server of release 0.6.0 does not give that number.
     """
 
     number: int
     watched_at: dict[str, int]
-    """For each key, the number of the newest link at the time of its WATCH."""
+    """For each key, the number of the newest log entry at the time of its WATCH."""
     has_switched: bool = False
     """
     Whether the proxy has changed servers since the WATCH. Only servers of release 0.6.0 use this
@@ -192,8 +200,8 @@ class Answer(Message):
     number: int
     link: int | None
     """
-    The number of the newest link that the result reflects; None if the call was refused, or if its
-    outcome is unknown.
+    The number of the newest log entry that the result reflects; None if the call was refused, or if
+    its outcome is unknown.
     """
     content: Any
     """The result; or, if ``link`` is None, the reason why there is no result."""
@@ -249,7 +257,7 @@ class Leave(Message):
 
 
 class Audiences(Message):
-    """Tells the server how many of the proxy's clients subscribe to some channels or patterns."""
+    """Reports how many of the proxy's clients subscribe to each channel or pattern in *counts*."""
 
     counts: list[tuple[NameKind, str, Count]]
 
@@ -258,7 +266,11 @@ _Printable: TypeAlias = Annotated[str, Meta(pattern=r"\A[!-~]{0,1024}\Z")]
 
 
 class Named(Message):
-    """Tells the server a client's *name*, for CLIENT LIST. An empty name unlists the client."""
+    """
+    Tells the server the *name* of one of the proxy's clients, for CLIENT LIST.
+
+    An empty name removes the client from that list.
+    """
 
     proxy: _Printable
     client: int

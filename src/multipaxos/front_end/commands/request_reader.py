@@ -1,10 +1,12 @@
 """
 Parses a connection's bytes into requests: arrays of bulk strings, and inline commands.
 
-A request is read header by header, which gives Redis' error messages and reserves no memory for an
-announced length. For short requests, a much quicker way is tried first: split the bytes at each
-line ending, and accept the result if encoding it again gives exactly the same bytes. The same is
-tried for each run of short arguments in a long request.
+The general method reads a request one header (``*3``, ``$5``) at a time. It reports invalid input
+with the same messages as Redis, and it allocates no memory for bytes that have not arrived yet.
+
+For short requests, a much quicker method is tried first: split the bytes at each line ending, and
+accept the result if encoding it again gives exactly the same bytes. The quick method is also tried
+on consecutive short arguments within a long request.
 
 An oversized request is skipped: its headers are read, but none of its bytes are kept. The client
 gets an error, and the connection stays open.
@@ -24,13 +26,13 @@ ARGUMENTS_MAX = 1024 * 1024
 """A request has at most this many arguments, the command's name included."""
 ARGUMENT_BYTES_MAX = 1024 * 1024
 """
-The size limit of an argument. If the configured limit on values is higher, that limit applies
-instead.
+The maximum size of an argument, in bytes. If the setting ``limits.value_bytes_max`` is higher, the
+setting applies instead.
 """
 MEMORY_PER_BYTE = 12
 """The bytes of memory needed for each byte of a request, which is copied several times."""
 MEMORY_PER_ARGUMENT = 1024
-"""The memory that a process must have for each argument of a request."""
+"""The bytes of memory that the process needs for each argument of a request."""
 LINE_BYTES_MAX = 64 * 1024
 """The size limit of an inline command, including its line ending."""
 STRANGERS_ARGUMENTS_MAX = 10
@@ -39,13 +41,13 @@ STRANGERS_ARGUMENT_BYTES_MAX = 16 * 1024
 """The size limit of an argument before authentication, as in Redis."""
 PASSED_ARGUMENTS_MAX = 2**31 - 1
 """
-An oversized request is skipped only if it announces at most this many arguments. With more, the
-connection is closed, as in Redis.
+The largest number of arguments for which an oversized request is merely skipped. If a request
+announces more, the connection is closed, as in Redis.
 """
 PASSED_BYTES_MAX = 512 * 1024 * 1024
 """
-An oversized request is skipped only if it has at most this many bytes. With more, the connection is
-closed, as in Redis.
+The largest size, in bytes, for which an oversized request is merely skipped. If a request is
+larger, the connection is closed, as in Redis.
 """
 
 RAISE_VALUE_LIMIT = "raise limits.value_bytes_max"
@@ -55,18 +57,21 @@ ADD_MEMORY = "send it in parts, or give the server and the proxy more memory"
 _HEADER_BYTES_MAX = 32
 _BLOCK_BYTES = 2**20
 """
-The size of the blocks in which unread input is kept. A single large buffer would have to be copied
-each time that input is removed from it.
+The size, in bytes, of the blocks that hold unread input. Blocks are used because a single large
+buffer would have to be copied whenever bytes are removed from it.
 """
 _PIECE_BYTES = 4096
-"""How many bytes are split at their line endings at a time."""
+"""The most bytes of input that the reader splits into lines in one go."""
 _RUN_MIN = 16
 """
 The minimum number of arguments that are parsed by splitting at line endings. For fewer, reading
 each header is just as quick.
 """
 _LINES = {b"*%d" % count: 1 + 2 * count for count in range(1, 100)}
-"""The number of lines in a request, by its first line, if no argument contains a line ending."""
+"""
+Maps the first line of a request, such as ``*3``, to the number of lines in that request. The number
+assumes that no argument contains a line ending.
+"""
 
 _NAME = re.compile(rb"\*[0-9]+\r\n\$[0-9]+\r\n([^\r]{,32})\r\n")
 _NAMED_WITHIN_BYTES = 64
@@ -80,7 +85,8 @@ an error at once. Otherwise that client would wait for ever.
 _USUAL_HEADER = re.compile(rb"([$*])([1-9][0-9]{,8})\r\n")
 _NUMBER = re.compile(rb"0|-?[1-9][0-9]*")
 
-# The type hint of pack_command allows only a tuple of one element, but it takes any length.
+# Declared as Any because the type hint of pack_command is wrong: it allows only a tuple of one
+# element, although the function accepts tuples of any length.
 _pack: Any = hiredis.pack_command
 
 
@@ -92,7 +98,7 @@ class TooLargeError(Exception):
     """An oversized request was skipped; the next one can be read."""
 
     def __init__(self, reason: str, name: bytes) -> None:
-        """Give the *reason*, and the *name* of the command, which is empty if it is unknown."""
+        """Store the *reason* and the command's *name*. An unknown name is given as empty bytes."""
         super().__init__(reason)
         self.name = name
 
@@ -123,7 +129,7 @@ class Limits:
 
 
 def limits_for(value_bytes_max: int, memory_bytes: int) -> Limits:
-    """Return the limits of requests in a process that has *memory_bytes*."""
+    """Return the size limits of requests, for a process with *memory_bytes* bytes of memory."""
     return Limits(
         arguments_max=min(ARGUMENTS_MAX, memory_bytes // MEMORY_PER_ARGUMENT),
         argument_bytes_max=max(ARGUMENT_BYTES_MAX, value_bytes_max),
@@ -132,7 +138,11 @@ def limits_for(value_bytes_max: int, memory_bytes: int) -> Limits:
 
 
 def too_large(size: int, what: str, most: int, remedy: str) -> str:
-    """Return the error text for an oversized request. *what* is the unit of *size* and *most*."""
+    """
+    Return the error text for an oversized request.
+
+    *size* is the size of the request, and *most* is the limit. *what* names the unit of both.
+    """
     return f"the request is too large: it has {size} {what}, and {most} is the most: {remedy}"
 
 
@@ -157,7 +167,7 @@ class RequestReader:
         self._headers = _Headers()
         """How far the headers of the next request have been read."""
         self._ready: deque[tuple[list[bytes], int]] = deque()
-        """The next requests, if they are split already, each with its length in bytes."""
+        """Requests that were parsed in advance, each paired with its length in bytes."""
         self._backlog: list[bytearray] = []
         """Further received bytes, in blocks, that have not been moved into ``_stream`` yet."""
         self._backlog_bytes = 0
@@ -191,10 +201,10 @@ class RequestReader:
 
     def next_request(self) -> list[bytes] | None:
         """
-        Return the next request's arguments, at least one, or None while it is not complete.
+        Return the arguments of the next request, or None if it has not fully arrived.
 
-        While it reads a request with very many arguments, this sometimes returns an empty list, so
-        that the caller can pause. The caller must then call it again.
+        An empty list is not a request. It is sometimes returned in the middle of a request with
+        very many arguments, so that the caller can pause. The caller must then call this again.
 
         Raises TooLargeError after skipping a request that exceeds the limits. Raises RequestError
         for invalid input, after which nothing more can be read.
@@ -206,7 +216,7 @@ class RequestReader:
         while self._begin < len(self._stream) or (self._backlog and self._take_block()):
             is_array = self._headers.arguments is not None or self._stream[self._begin] == _ARRAY
             request = self._next_array() if is_array else self._next_line()
-            # As in Redis, an empty request asks for nothing and gets no reply.
+            # An empty request is not returned: as in Redis, it is ignored and gets no reply.
             if request or (request is None and not self._take_block()):
                 return request
             if (self._headers.arguments or 0) > LONG_WORDS:
@@ -232,7 +242,11 @@ class RequestReader:
         return self.next_request() if self._ready else self._follow_headers()
 
     def _split_ahead(self) -> None:
-        """Split the next requests at their line endings, as long as they are short and complete."""
+        """
+        Parse the next requests quickly, by splitting at line endings, and queue them in ``_ready``.
+
+        Stop at the first request that is too long, is incomplete, or cannot be parsed in this way.
+        """
         piece, limits = bytes(self._stream[self._begin : self._begin + _PIECE_BYTES]), self.limits
         lines, first, offset = piece.split(b"\r\n"), 0, 0
         while (count := _LINES.get(lines[first])) and first + count < len(lines):
@@ -292,7 +306,7 @@ class RequestReader:
 
 @dataclass(slots=True)
 class _Headers:
-    """Reads the headers of one request as its bytes arrive, and skips the arguments."""
+    """Reads the headers of one request as its bytes arrive, to find where each argument lies."""
 
     arguments: int | None = None
     """The number of arguments that the request announces; None until that is read."""
@@ -304,11 +318,14 @@ class _Headers:
     several short arguments, including their headers.
     """
     name: bytes | None = None
-    """The name of the command in an oversized request, noted before its bytes are dropped."""
+    """The command name of an oversized request, saved before the request's bytes are dropped."""
     _passed: int = 0
     """The number of arguments whose headers have been read."""
     _place: int = 0
-    """The offset of the next header, counted from the request's first byte still in the buffer."""
+    """
+    The offset of the next header from the start of the request. Bytes of the request that were
+    dropped from the buffer are not counted.
+    """
     _forgotten: int = 0
     """How many bytes of an oversized request have been dropped."""
     _is_splitting: bool = True
@@ -351,15 +368,19 @@ class _Headers:
         return None
 
     def _pass_run(self, stream: bytearray, begin: int, left: int, limits: Limits) -> bool:
-        """Try to read up to *left* short arguments by splitting lines; tell whether it worked."""
+        """
+        Try to read many short arguments at once by splitting at line endings; return True if done.
+
+        *left* is the number of arguments that the request still has to supply.
+        """
         start, stop = self._place, self._place + min(_PIECE_BYTES, limits.argument_bytes_max)
         if self.excess is not None or stop > limits.request_bytes_max:
             return False
         piece = bytes(stream[begin + start : begin + stop])
         arguments = piece.split(b"\r\n", 2 * left)[1:-1:2]
         if len(arguments) < _RUN_MIN:
-            # Try splitting again later only if the piece was cut short by the end of the input,
-            # because more arguments may still arrive.
+            # Too few arguments to be worth splitting. If the slice was cut short by the end of the
+            # input, more may still arrive, so try again later. Otherwise give up on splitting.
             self._is_splitting = len(piece) < stop - start
             return False
         packed = _pack(tuple(arguments)).partition(b"\r\n")[2]
@@ -383,7 +404,11 @@ class _Headers:
         return True
 
     def forget(self, length: int) -> int:
-        """Return how many of the *length* buffered bytes can be dropped, and adjust the offset."""
+        """
+        Return how many bytes the caller must drop from the buffer, and count them as dropped.
+
+        *length* is the number of unconsumed bytes in the buffer.
+        """
         forgotten = min(self._place, length)
         self._place -= forgotten
         self._forgotten += forgotten

@@ -29,9 +29,12 @@ writer should pause for other work.
 """
 
 ITEMS_TOGETHER = 1000
-"""The most items of a long list that are encoded as one piece."""
+"""When a long list is encoded in chunks, this is the maximum number of items in one chunk."""
 PIECE_CHARACTERS = 64 * 1024
-"""About how many characters a piece has, unless a single item is longer."""
+"""
+When a long reply is encoded in chunks, this is roughly the maximum number of characters in one
+chunk. A single item that is longer is not divided.
+"""
 
 VERSIONS = (2, 3)
 NEWER_VERSION = 3
@@ -44,7 +47,10 @@ _AGGREGATES = {
     Type.MAP: (b"%", 2),
     Type.PAIRS: (b"*", 2),
 }
-"""For each kind of list, its first byte in RESP3, and how many items count as one in its header."""
+"""
+For each aggregate type: its first byte in RESP3, and the divisor that turns the number of items
+into the count in its header. The divisor is 2 where the header counts pairs.
+"""
 
 
 def simple(text: str) -> Reply:
@@ -71,7 +77,7 @@ def bulk(content: str | bytes) -> Reply:
 
 
 def array_header(count: int) -> Reply:
-    """Encode the beginning of an array, which *count* replies must follow."""
+    """Encode the header of an array with *count* elements. The caller must send the elements."""
     return b"*%d\r\n" % count
 
 
@@ -100,11 +106,11 @@ class Encoding:
         return NOTHING if self.version >= NEWER_VERSION else b"$-1\r\n"
 
     def shaped(self, shape: Shape) -> "Encoding":
-        """Return the encoding for replies with the RESP types, such as map, given in *shape*."""
+        """Return an encoding that gives replies the RESP types (map, set, ...) named by *shape*."""
         return Encoding(self.version) if shape is PLAIN else ShapedEncoding(self.version, shape)
 
     def bulk(self, text: str | None) -> Reply:
-        """Encode text of any content; None is the null reply."""
+        """Encode *text* as a bulk string, or return the null reply if it is None."""
         return self.null if text is None else bulk(text)
 
     def mapping(self, replies: Mapping[str, Reply]) -> Reply:
@@ -126,7 +132,7 @@ class Encoding:
         return b"=%d\r\n%b\r\n" % (len(encoded), encoded)
 
     def result(self, told: Result) -> Reply:
-        """Encode a state machine's result: True as ``OK``, False and None as the null reply."""
+        """Encode a command's result. True becomes ``OK``; False and None become the null reply."""
         match told:
             case str():
                 return bulk(told)
@@ -144,7 +150,7 @@ class Encoding:
                 assert_never(told)
 
     def pieces(self, told: Result) -> Pieces:
-        """Encode a result of any size."""
+        """Encode a result in chunks. An empty chunk tells the writer to pause for other work."""
         if is_short(told):
             yield self.result(told)
             return
@@ -190,8 +196,8 @@ class ShapedEncoding(Encoding):
         if not isinstance(told, tuple):
             yield from Encoding.pieces(self, told)
         elif self.version < NEWER_VERSION:
-            # RESP2 has a special null for arrays. An item that may be an array must therefore be
-            # encoded by its own shape.
+            # In RESP2, a null array is encoded differently from a null string. So if an item is
+            # declared as an array, encode each item according to its declared type.
             if any(item.type is Type.ARRAY for item in self.shape.items):
                 yield array_header(len(told))
                 yield from self._typed_items(told)
@@ -218,10 +224,11 @@ class ShapedEncoding(Encoding):
 
 def as_json(plain: object, *, is_packed: bool) -> bytes:
     """
-    Encode a JSON value.
+    Encode *plain* as JSON.
 
-    If *is_packed* says that the client can read base64, binary values stay in that form. Otherwise
-    their invalid bytes are escaped.
+    Binary values in *plain* are in base64. They are left that way if *is_packed* is true, which
+    means that the client can read base64. Otherwise each is converted to text in which the bytes
+    that are not valid UTF-8 are escaped.
     """
     text = msgspec.json.encode(plain)
     if is_packed or b"\\" not in text or _PACKED_IN_JSON not in text:
@@ -240,21 +247,26 @@ def json_size(plain: object) -> int:
 
 def _for_any_client(text: str) -> str:
     """
-    Convert a binary value from base64 to escapes, because clients of release 0.3.0 need that.
+    If *text* is a base64-encoded binary value, convert it to text with escaped bytes.
 
-    Return *text* unchanged if the escaped form would be mistaken for a base64 value.
+    Clients of release 0.3.0 can read only the escaped form. However, if the escaped form would be
+    mistaken for a base64 value, return *text* unchanged.
     """
     escaped = as_escaped(text)
     return text if escaped.startswith(PACKED) and bytes_of(escaped) != bytes_of(text) else escaped
 
 
 def link_and_result(link: int, result: Result, *, is_packed: bool = False) -> Reply:
-    """Encode *link*, followed by *result* as JSON, which preserves its exact type."""
+    """
+    Encode an array of two items: *link*, which is a position in the replicated log, and *result*.
+
+    The result is sent as JSON, so that the client can recover its exact type.
+    """
     return array([integer(link), bulk(as_json(result_to_plain(result), is_packed=is_packed))])
 
 
 def link_and_pieces(link: int, result: Result, *, is_packed: bool = False) -> Reply | Pieces:
-    """Encode a result of any size as :func:`link_and_result` does."""
+    """Encode the same reply as :func:`link_and_result`, but in chunks if *result* is long."""
     if is_short(result):
         return link_and_result(link, result, is_packed=is_packed)
     return _link_and_pieces(link, result, partial(as_json, is_packed=is_packed))
@@ -272,7 +284,8 @@ def _link_and_pieces(link: int, result: Result, encode: Callable[[object], bytes
         yield b""
         yield array([integer(link), bulk(encode(result))])
         return
-    # The header needs the total length. Encoding twice takes less memory than keeping the text.
+    # The header needs the total length of the JSON. So encode the result twice: first to measure
+    # it, then to send it. That takes less memory than keeping the whole JSON text.
     size = 0
     for piece in _json_pieces(result, encode):
         size += len(piece)

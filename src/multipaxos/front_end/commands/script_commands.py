@@ -1,4 +1,8 @@
-"""The syntax of EVAL, EVALSHA and SCRIPT. ``port.evaluation`` submits the scripts."""
+"""
+Parses the commands EVAL, EVALSHA and SCRIPT.
+
+The module ``port.evaluation`` then submits the scripts to be run.
+"""
 
 from math import inf
 
@@ -39,7 +43,11 @@ def _eval_by_digest(request: Request) -> Action:
 
 
 def plain_call(request: list[bytes], rights: Rights, database: int) -> Evaluate | None:
-    """Return the action for an ordinary EVALSHA by a fast path; None for any other request."""
+    """
+    Return the action for a valid, permitted EVALSHA, without going through the general parser.
+
+    This is only a fast path. It returns None for every request that it does not handle.
+    """
     match request:
         case [b"EVALSHA" | b"evalsha", digest, count, *arguments] if (
             digest.isalnum() and _KEY_COUNTS.get(count, inf) <= len(arguments)
@@ -77,7 +85,7 @@ def _source(request: Request) -> bytes:
     source = request.arguments[0]
     if len(source) > (most := request.rules.value_bytes_max):
         raise RefusedError(f"REFUSED a script has at most {most} bytes: {RAISE_VALUE_LIMIT}")
-    flags_of(source)  # It refuses an invalid first line.
+    flags_of(source)  # Called only to raise RefusedError if the script's shebang line is invalid.
     return source
 
 

@@ -15,7 +15,7 @@ from multipaxos.front_end.commands.script_tasks import Apply, Task
 CACHED_BYTES_MAX = 16 * 2**20
 """The size limit of the cache. Beyond it, the least recently used script is dropped."""
 OVERHEAD_BYTES = 256
-"""About how much memory a cached script takes beside its source."""
+"""Roughly how many bytes of memory a cached script takes in addition to its source."""
 
 NOT_COMPILED = "ERR Error compiling script"
 """The beginning of the error for a script with invalid syntax."""
@@ -34,7 +34,7 @@ def digest_of(source: bytes) -> str:
 
 def flags_of(source: bytes) -> frozenset[bytes]:
     r"""
-    Return the flags in a script's first line. Raises RefusedError.
+    Return the flags in a script's shebang line. Raises RefusedError if that line is invalid.
 
     >>> flags_of(b"#!lua flags=no-writes\nreturn 1")
     frozenset({b'no-writes'})
@@ -91,7 +91,11 @@ class SourceCache:
         return {digest: one for digest, one in known.items() if one is not None} | task.sources
 
     def remember(self, task: Task, replies: Sequence[bytes] | None) -> None:
-        """Cache the sources that came with *task*, if its *replies* show that they compile."""
+        """
+        Cache the script sources that the request *task* carries, except those that did not compile.
+
+        *replies* has the reply to each script or command in *task*. If it is None, cache nothing.
+        """
         for step, reply in zip(task.steps, replies or (), strict=False) if task.sources else ():
             is_brought = not isinstance(step, Apply) and step.digest in task.sources
             if is_brought and not reply.startswith(f"-{NOT_COMPILED}".encode()):

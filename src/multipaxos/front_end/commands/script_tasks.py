@@ -1,12 +1,12 @@
 """
-The format of a request to run scripts, the format of its results, and the limits of scripts.
+Defines a *task* (a request to run Lua scripts), its *report* (the result), and limits on scripts.
 
-Such a request is called a *task*. Its *steps* are the scripts and commands that it runs, and its
-*report* has their replies.
+The *steps* of a task are the scripts and commands that it runs. The report has their replies. Tasks
+and reports are both sent as tuples of strings, and each such string is called a *word*.
 
-A task runs at the server that proposes the next entry of the replicated log, which is usually the
-master. That server replaces the task by the script's writes and its report, so that no other server
-has to run it. Tasks and reports are both sent as tuples of strings, called *words*.
+A task runs at only one server, usually the master: the one that proposes the next entry of the
+replicated log. In that entry, the server replaces the task by the scripts' writes and the report,
+so that no other server has to run the task.
 """
 
 from collections.abc import Container, Iterable, Iterator, Sequence
@@ -36,35 +36,36 @@ WAIT_SECONDS_MAX = 300
 COMMANDS_MAX = 500_000
 MEMORY_BYTES_MAX = 256 * 2**20
 """
-The limit on Lua's memory, including its garbage. The same limit applies to what a script adds to
-the state.
+The limit on Lua's memory, including its garbage. The same limit applies to the data that a script
+adds to the store.
 """
 DATA_BYTES_MAX = 64 * 2**20
 """
-The size limit of a script's writes and its reply together, which must fit into one entry of the
-replicated log.
+The limit on the combined size of a script's writes and its reply. Both must fit into a single entry
+of the replicated log.
 """
 WORK_MAX = 3_000_000_000
 """
-The limit on the estimated time, in nanoseconds, that applying a script's writes takes. All other
-writes wait meanwhile.
+The limit, in nanoseconds, on the estimated time needed to apply a script's writes. The limit exists
+because all other writes must wait during that time.
 """
 REPLY_WORD_BYTES = 2**20
 """
-The maximum size of a word that holds a reply. A longer reply is cut into several words, because the
-encoding of a single word cannot be paused for other work.
+The most bytes of a reply that go into one string of a report. A longer reply is split over several
+strings, because the server cannot pause for other work in the middle of encoding one string.
 """
 CONTINUED = ""
 """
-The word that stands between two parts of a reply that was cut.
+The marker between two parts of a long reply that was split over several strings of a report.
 
-It cannot be mistaken for a reply, because no reply is empty. It also survives in the results that
-the servers remember for retries, from which only long words are dropped.
+The marker is the empty string. It cannot be mistaken for a reply, because no reply is empty. Nor is
+it lost when the servers store a report to answer retries, because they drop only the long strings.
 """
 
 UNKNOWN_DIGEST = ""
 """
-The digest that is substituted for a script that no cache has, so that calling it gets NOSCRIPT.
+A placeholder that replaces a script's digest if the script's source is not in any cache. A call
+with this digest gets the error NOSCRIPT.
 """
 
 
@@ -112,7 +113,7 @@ class ScriptCall(Part, tag="Call"):
     database: int = 0
 
     def names(self) -> list[str]:
-        """Return its keys as they are stored, with the prefix of their database."""
+        """Return the call's keys in their stored form, which has a prefix for the database."""
         return [
             stored_name(self.database, text_of(key)) for key in self.arguments[: self.key_count]
         ]
@@ -142,7 +143,7 @@ class Task(Part):
     resp: int
     """The version of the Redis protocol for the replies."""
     rights: Rights | None = None
-    """The rights with which its scripts call commands; None allows all."""
+    """The access rights for the commands that the task's scripts call. None allows everything."""
     is_audited: bool = False
     """
     Whether the report must list all writes, for the audit log. Otherwise it lists only the writes
@@ -150,15 +151,18 @@ class Task(Part):
     """
     sources: dict[str, bytes] = {}
     """
-    The sources of its scripts by digest. They are included if the server that runs the task may
-    lack them.
+    The source code of the task's scripts, by digest. It is sent along if the server that runs the
+    task might not have it.
     """
     channels: dict[str, int] = {}
-    """The numbers of subscribers by channel, which PUBLISH returns within a script."""
+    """The number of subscribers of each channel. A PUBLISH within a script returns this number."""
     patterns: dict[str, int] = {}
-    """The number of subscribers of each pattern. PUBLISH adds those of the matching patterns."""
+    """
+    The number of subscribers of each pattern. The count that PUBLISH returns within a script
+    includes the subscribers of every pattern that matches the channel.
+    """
     shard_channels: dict[str, int] = {}
-    """The numbers of subscribers by shard channel, which SPUBLISH returns."""
+    """The number of subscribers of each shard channel. SPUBLISH in a script returns this number."""
     is_coalesced: bool = False
     """
     Whether the task combines the scripts of several clients. If one of those scripts cannot run
@@ -171,7 +175,7 @@ class Task(Part):
         return sorted(named - {UNKNOWN_DIGEST})
 
     def watch(self) -> Watch | None:
-        """Return the keys whose WATCH the task depends on; None if it watches none."""
+        """Return the keys that the client watches with WATCH; None if there are none."""
         return watch_of(self.conditions[0]) if self.conditions else None
 
     def lacks(self, sources: Container[str]) -> bool:
@@ -179,7 +183,7 @@ class Task(Part):
         return not all(map(sources.__contains__, self.digests()))
 
     def keys(self) -> Iterator[str]:
-        """Yield the keys that its scripts are given."""
+        """Yield the keys that are passed to the task's scripts."""
         for step in self.steps:
             if isinstance(step, ScriptCall):
                 yield from step.names()
@@ -191,19 +195,19 @@ _STEPS = msgpack.Decoder(list[ScriptStep])
 
 def request_for(task: Task) -> Command:
     """
-    Return the request that runs *task*.
+    Encode *task* as a command that can be submitted to the cluster.
 
-    Like any other request, it can be retried under its id.
+    Like any other command, it can safely be submitted again with the same request id.
     """
     return SCRIPT, value_of(msgpack.encode(task))
 
 
 def long_request_for(task: Task) -> Command:
     """
-    Return the request for a long *task*. This is meant to run in a thread.
+    Encode a long *task* as a command for the cluster. This is meant to run in a worker thread.
 
-    The steps are encoded in small groups, one word for each group, so that other threads can run in
-    between.
+    The task's steps are encoded in small groups, so that other threads can run between two groups.
+    Each group becomes one argument of the command.
     """
     words, steps, size = [*request_for(structs.replace(task, steps=[]))], list[Raw](), 0
     for count, step in enumerate(task.steps, 1):
@@ -219,7 +223,7 @@ def long_request_for(task: Task) -> Command:
 
 
 def task_in(request: Command) -> Task:
-    """Return the task in a request of :func:`request_for` or :func:`long_request_for`."""
+    """Decode the task from a *request* made by :func:`request_for` or :func:`long_request_for`."""
     return request.once(Task, _decoded) if type(request) is LongRequest else _decoded(request)
 
 
@@ -232,11 +236,13 @@ def _decoded(request: Command) -> Task:
 
 def log_entries(name: str, names: Iterable[str], database: int) -> list[Command]:
     """
-    Return what the audit log needs to know of a write: one entry for each database that it changes.
+    Return the audit log's entries for a write command: one for each database that it changes.
 
-    An entry has the command's *name*, its keys and the tag that names the database, but no value.
-    *names* are the keys, each with the prefix of its database. If there are no keys, the only entry
-    is for *database*.
+    An entry has the command's *name* and keys, but no values. Unless the database is 0, the entry
+    ends with a marker that identifies the database.
+
+    *names* holds the keys, each with a prefix that identifies its database. If there are no keys,
+    a single entry is returned, for *database*.
     """
     keys: dict[int, list[str]] = {}
     for number, key in map(split_name, names):
@@ -249,18 +255,19 @@ class Report(NamedTuple):
 
     replies: list[bytes] | None
     """
-    The encoded reply to each step; None if a condition has failed, or if the task was refused.
+    The encoded reply to each script or command in the task. None if the task was stopped, or if it
+    did not run because a precondition such as WATCH failed.
     """
     logged: list[Command] | None
     """
-    The writes for the audit log, in the form of :func:`log_entries`. None if this is the answer to
-    a retry, and the list was too long for the servers to remember.
+    The writes for the audit log, as :func:`log_entries` returns them. None if the list is lost.
+    That happens when this report answers a retry and the list was too long for the servers to keep.
     """
     refusal: str = ""
     """Why the task was stopped; empty if it was not."""
 
     def words(self) -> Command:
-        """Return the report as the result of a request."""
+        """Encode the report as a tuple of strings, which :meth:`parse` decodes."""
         logged = json.encode(self.logged).decode() if self.logged else ""
         words = [self.refusal, logged]
         for reply in self.replies or ():
@@ -270,10 +277,10 @@ class Report(NamedTuple):
     @classmethod
     def parse(cls, words: Sequence[Any]) -> Self:
         """
-        Return the report in *words*.
+        Decode a report from *words*, the sequence of strings in which it was sent.
 
-        In the answer to a retry, long words may be missing, because the servers remember only short
-        ones.
+        If the report answers a retry, its long strings may be missing, because the servers keep
+        only the short ones for retries.
         """
         refusal, logged, *rest = words
         replies = [bytes_of(one) if isinstance(one, str) else LOST for one in rest]

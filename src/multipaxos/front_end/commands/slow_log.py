@@ -1,4 +1,4 @@
-"""SLOWLOG: the newest commands whose replies have taken long."""
+"""Implements SLOWLOG, the list of the most recent slow commands."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -50,11 +50,11 @@ class SlowLog:
     def __init__(self) -> None:
         """Begin empty."""
         self._entries: deque[_Entry] = deque(maxlen=ENTRIES_MAX)
-        """The newest entry comes first."""
+        """The logged commands, newest first."""
         self._numbers = count()
 
     def add(self, caller: ConnectionState, words: Sequence[bytes], seconds: float) -> None:
-        """Note that the command in *words* has taken *seconds*."""
+        """Log a slow command. *words* are its name and arguments, and *seconds* is its duration."""
         kept = words if len(words) <= SHOWN_WORDS else words[: SHOWN_WORDS - 1]
         shown = [*map(_shortened, kept)]
         if len(kept) < len(words):
@@ -84,7 +84,12 @@ class SlowLog:
 
 
 def words_of(command: Command) -> list[bytes]:
-    """Return the words of *command* as sent. Those after the first SHOWN_WORDS are made empty."""
+    """
+    Return the name and arguments of *command* as the client sent them.
+
+    Only the first SHOWN_WORDS keep their content. The rest are replaced by empty bytes, because the
+    slow log shows only how many there are.
+    """
     bare, _ = split_additions(command)
     return [*map(bytes_of, bare[:SHOWN_WORDS]), *[b""] * (len(bare) - SHOWN_WORDS)]
 
@@ -96,10 +101,10 @@ def _shortened(word: bytes) -> bytes:
 
 def _reply_of(entry: _Entry, reader: Rights) -> resp.Reply:
     """
-    Encode *entry* for a client with the rights *reader*.
+    Encode *entry* for SLOWLOG GET. *reader* holds the access rights of the client that asks.
 
-    The command's arguments are hidden unless *reader* includes all read rights of the client that
-    sent the command.
+    The logged command's arguments are shown only if the asking client may read everything that the
+    command's sender could read.
     """
     is_hidden = reader.refusal_of_any(replace(entry.rights, write=(), admin=False))
     words = entry.words[:1] if is_hidden else entry.words

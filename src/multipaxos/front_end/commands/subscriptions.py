@@ -1,4 +1,8 @@
-"""The commands of subscribers. PUBLISH is a command of the state machine."""
+"""
+Parses SUBSCRIBE, UNSUBSCRIBE, their variants, and PUBSUB.
+
+PUBLISH is not here: it is replicated like a write, so it is defined with the data commands.
+"""
 
 from multipaxos.front_end.commands.actions import Action, Ask, NameKind, RefusedError, Subscribe
 from multipaxos.front_end.commands.command_table import Request, Table
@@ -9,7 +13,10 @@ from multipaxos.machines.texts import spelled, text_of
 from multipaxos.machines.texts.patterns import work_to_compile
 
 NAME_CHARACTERS_MAX = 256
-"""The limit on the length of a pattern. A channel may be as long as a key."""
+"""
+The maximum number of characters in a subscription's pattern. This does not apply to channel names,
+which have the same limit as keys.
+"""
 
 _KINDS = {f"{kind}{un}subscribe".upper(): kind for kind in NameKind for un in ("", "un")}
 _OF_LISTENERS = (*_KINDS, "PING", "QUIT", "RESET")
@@ -53,7 +60,7 @@ def _patterns(request: Request) -> tuple[str, ...]:
 
 
 def check_for_listener(name: str) -> None:
-    """Refuse the command *name* unless a subscriber may send it in RESP2."""
+    """Raise RefusedError unless *name* is a command that a subscribed RESP2 client may send."""
     if name not in _OF_LISTENERS:
         raise RefusedError(
             f"ERR Can't execute '{name.lower()}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / "

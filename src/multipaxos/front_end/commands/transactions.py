@@ -36,7 +36,10 @@ from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX
 from multipaxos.system.memory import WORD_BYTES
 
 ABORTING = ("ERR unknown", "ERR wrong number", "REFUSED", "NOPERM")
-"""Prefixes of the errors that abort a transaction; other errors become their command's reply."""
+"""
+The prefixes of the errors that abort a transaction while its commands are being queued. Any other
+error is queued, and appears in EXEC's reply as the result of the command that caused it.
+"""
 AT_ONCE = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
 """Commands that are never queued."""
 
@@ -46,13 +49,13 @@ The most keys that one connection may watch. The limit exists because the master
 while it checks them.
 """
 COMMAND_OVERHEAD_BYTES = 200
-"""About how much memory a queued command takes beside its words."""
+"""Roughly how many bytes of memory a queued command takes in addition to its name and arguments."""
 COPIES = 2
-"""How many copies of a queued command exist at the same time, for the estimate of its memory."""
+"""The number of copies of a queued command that are assumed when its memory use is estimated."""
 FEW_WORDS = 8
 """
-The number of words whose overhead is included in COMMAND_OVERHEAD_BYTES. For a command with more
-words, the memory estimate adds an amount for each word.
+The number of words (name and arguments) up to which COMMAND_OVERHEAD_BYTES covers all of a
+command's memory overhead. If a command has more words, a fixed amount is added for each word.
 """
 
 QUEUED = resp.simple("QUEUED")
@@ -69,7 +72,11 @@ COMMANDS = Table()
 
 
 def queue(action: Action, caller: ConnectionState) -> Action:
-    """Return the action that queues *action* in the transaction of *caller*, or rejects it."""
+    """
+    Handle an *action* that the client has requested between MULTI and EXEC.
+
+    Return a state change for the connection: it either queues *action* or aborts the transaction.
+    """
     if isinstance(action, Become):
         at_exec = action.caller.without_transaction()._replace(queued=())
         action, caller = replace(action, caller=at_exec), caller._replace(at_exec=at_exec)
@@ -87,7 +94,7 @@ def queue(action: Action, caller: ConnectionState) -> Action:
 
 
 def in_aborted_transaction(caller: ConnectionState) -> ConnectionState:
-    """Return *caller* in a transaction whose EXEC will do nothing. Its queue is dropped."""
+    """Return a copy of *caller* whose transaction is aborted and has no queued commands."""
     return caller.without_transaction()._replace(queued=(), is_aborted=True)
 
 
@@ -111,9 +118,10 @@ def size_in_transaction(command: Command) -> int:
 
 def _memory_beyond_json(command: Command) -> int:
     """
-    Estimate how much more memory *command* takes than its size as JSON.
+    Estimate by how many bytes the memory use of *command* exceeds its size as JSON.
 
-    In memory, a short word takes about ten times its length, and a text that contains an emoji
+    Two things are counted. One is the overhead of each argument: in memory, a short string takes
+    about ten times its length. The other is non-ASCII text: a string that contains an emoji takes
     about five times its length.
     """
     wide = sum(map(getsizeof, filterfalse(str.isascii, command)))

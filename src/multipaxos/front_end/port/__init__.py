@@ -1,6 +1,11 @@
 """
 The TCP port for clients, which speaks the Redis protocol.
 
-Reading order: ``connection`` decides when to serve the next request, ``dispatch`` serves it, and
-``proposals`` submits it to the back end. ``port`` owns the connections, which share a ``context``.
+Read the modules in this order:
+
+- ``connection`` decides when to serve a client's next request.
+- ``dispatch`` serves the request.
+- ``proposals`` submits the request to the cluster.
+- ``port`` owns all connections.
+- ``context`` holds what the connections share.
 """

@@ -16,10 +16,14 @@ disconnected for its memory.
 """
 SHARED_CHARACTERS_MIN = 1024
 """
-The minimum length at which a text is counted only once, however many unsent replies contain it.
+The length from which a string is treated as shared between replies. The memory of a shared string
+is counted only once, however many unsent replies contain it.
 """
 ITEMS_MAX = 16 * 1024
-"""The maximum number of list items to measure. A longer list is estimated from a sample."""
+"""
+The maximum number of items that are examined to compute the memory use of a list. For a longer
+list, the memory use is estimated from a sample of its items.
+"""
 
 
 class Budget(Generic[K]):
@@ -33,16 +37,17 @@ class Budget(Generic[K]):
         """How many clients have been evicted."""
         self._evict = evict
         self._held: dict[K, int] = {}
-        """The bytes that each client holds in its buffers, if they are above FREE_BYTES."""
+        """The bytes in each client's buffers. Only clients with more than FREE_BYTES are listed."""
         self._parts: dict[K, tuple[Result, dict[int, int]]] = {}
         """
-        For each client with an unsent reply: its result, and the size of each object in it by id().
+        Maps each client with an unsent reply to a pair: the result that is being sent, and a dict
+        from the id() of each object in that result to the object's size in bytes.
         """
         self._referrers: Counter[int] = Counter()
         """For each object in an unsent reply, by id(): how many clients' replies contain it."""
 
     def __contains__(self, client: K) -> bool:
-        """Tell whether *client* held more than FREE_BYTES when it last reported."""
+        """Tell whether the latest :meth:`hold` call for *client* gave more than FREE_BYTES."""
         return client in self._held
 
     def hold(self, client: K, size: int) -> None:
@@ -54,7 +59,11 @@ class Budget(Generic[K]):
             self._evict_while_over_limit()
 
     def refer(self, client: K, result: Result) -> None:
-        """Count the memory of the *result* being sent to *client*. Pass None once it is sent."""
+        """
+        Count the memory of *result*, which is being sent to *client*.
+
+        Once it has been sent, call this again with None as *result* to stop counting it.
+        """
         for identity, size in self._parts.pop(client, (None, {}))[1].items():
             self._referrers[identity] -= 1
             if not self._referrers[identity]:
@@ -88,7 +97,7 @@ class Budget(Generic[K]):
 
 
 def _parts_of(result: Result) -> dict[int, int]:
-    """Return the size of each long text and each list in *result*, by identity."""
+    """Map the id() of each long string and each tuple in *result* to its size in bytes."""
     if not isinstance(result, tuple):
         return {id(result): len(result)} if isinstance(result, str) else {}
     step, own = len(result) // ITEMS_MAX + 1, ITEM_BYTES * len(result)

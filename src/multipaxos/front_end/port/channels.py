@@ -3,9 +3,9 @@ Delivers published messages to the subscribers of a client port.
 
 A message is delivered once the entry of the replicated log that holds its PUBLISH has been applied.
 The delivery is done by *jobs*: generators that run for a few milliseconds at a time, and yield
-wherever they may be paused. Subscribing and unsubscribing are jobs in the same queue. So a
-subscription never changes in the middle of a delivery, and only after all earlier messages are
-delivered.
+wherever they may be paused. Subscribing and unsubscribing are jobs in the same queue as deliveries.
+So a subscription changes only after all earlier messages have been delivered, and never in the
+middle of a delivery.
 
 Invariant: once its subscription is confirmed, a subscriber gets each message once, in the order of
 the replicated log. If it would miss a message, its connection is closed.
@@ -42,19 +42,20 @@ from multipaxos.system.memory import WORD_BYTES
 
 PATTERNS_MAX = 1024
 """
-The most distinct patterns that one user may subscribe to at a server. Each message is matched
-against all patterns.
+The most distinct patterns that one user may subscribe to at a server. The limit exists because each
+published message must be matched against every pattern.
 """
 SEARCHED_CHARACTERS_MAX = 16 * 1024
 """
-The limit on the characters that follow the first ``*``, in all of a user's patterns together.
+The maximum total length, in characters, of one user's patterns. Only the part of each pattern after
+its first ``*`` is counted.
 
-The text after a ``*`` is costly to match, because it is compared at each position of a channel's
-name.
+That part is costly to match, because it is compared at each position of a channel's name.
 """
 BACKLOG_BYTES_MAX = 32 * 2**20
 """
-The limit on a subscriber's unread messages. Beyond it, the subscriber is disconnected, as in Redis.
+The maximum size, in bytes, of the messages that wait to be written to one subscriber. A subscriber
+that exceeds it is disconnected, as in Redis.
 """
 UNDELIVERED_BYTES_MAX = 128 * 2**20
 """If more bytes of messages than this wait for delivery, all subscribers are disconnected."""
@@ -62,25 +63,28 @@ SUBSCRIPTION_WORK = 1000
 """The estimated time, in nanoseconds, of checking one subscription or pattern."""
 STEP_WORK = 2_000_000
 """
-After this many estimated nanoseconds of checking subscriptions, a job pauses so that other clients
-are served.
+How long the search for a message's subscribers may run before it pauses to let other clients be
+served. The time is in nanoseconds, and is estimated rather than measured.
 """
 SUBSCRIPTION_BYTES = 400
-"""About how much memory a subscription takes beside its name."""
+"""Roughly how many bytes a subscription takes in memory, not counting its channel or pattern."""
 JOB_BYTES = 1000
 """
-About how much memory the job for one entry of the replicated log takes, in addition to the requests
-in that entry.
+The approximate memory overhead, in bytes, of queuing one entry of the replicated log for delivery
+to subscribers. The requests in that entry are counted separately.
 """
 NAMES_TOGETHER = 1000
-"""How many channels or patterns a job subscribes to, or unsubscribes from, between two pauses."""
+"""
+The number of channels or patterns that a large SUBSCRIBE or UNSUBSCRIBE handles before it pauses to
+let other clients be served.
+"""
 
 CHANNEL, PATTERN, SHARD = NameKind
 
 Audience: TypeAlias = dict["Subscriber", None]
 """The subscribers of one channel or pattern, as an ordered set."""
 Subscription: TypeAlias = tuple["Subscriber", str | None]
-"""A subscriber and its matching pattern, which is None if it subscribes to the channel itself."""
+"""A subscriber and the pattern that matched. The pattern is None for a subscription by name."""
 
 
 class Channels:
@@ -89,7 +93,7 @@ class Channels:
     def __init__(
         self, clock: Scheduler, log: Log, soon: Callable[[Callable[[], None]], None]
     ) -> None:
-        """Begin without subscribers. Writes to subscribers are scheduled by calling *soon*."""
+        """Begin without subscribers. *soon* is a function that schedules writes to subscribers."""
         self.soon, self._log = soon, log
         self.audiences: dict[NameKind, dict[str, Audience]] = {kind: {} for kind in NameKind}
         """The subscribers of each channel and pattern."""
@@ -100,8 +104,8 @@ class Channels:
         self.queue = DeliveryQueue(Slices(clock))
         self._matchers: dict[str, tuple[Callable[[str], object], int]] = {}
         """
-        For each pattern, its compiled form and the estimated nanoseconds for matching one character
-        of a channel.
+        Maps each pattern to its compiled form and its estimated cost of matching. The cost is in
+        nanoseconds per character of the channel's name.
         """
 
     def __bool__(self) -> bool:
@@ -132,7 +136,11 @@ class Channels:
                 del self._matchers[name]
 
     def publish(self, machine: StateMachine, requests: Iterable[Command]) -> None:
-        """Queue the messages in the *requests* that *machine* has applied."""
+        """
+        Queue for delivery any messages that *requests* publish.
+
+        The state *machine* has already applied these requests.
+        """
         requests = [*filter(may_publish, requests)]
         if not requests:
             return
@@ -178,7 +186,9 @@ class Channels:
     # -- the jobs in the queue ---------------------------------------------------------------------
 
     def _deliver(self, messages: Iterable[Command]) -> Steps[None]:
-        yield  # Deliver later: the server is still in the middle of applying the log entry.
+        # Deliver later, because the server is still applying the replicated log's entry that holds
+        # these messages.
+        yield
         try:
             for kind, channel, texts in runs_of(messages):
                 if audience := (yield from self.audience_of(kind, channel)):
@@ -193,7 +203,11 @@ class Channels:
     def audience_of(
         self, kind: NameKind, channel: str
     ) -> Steps[dict["Subscriber", list[str | None]]]:
-        """Return the subscribers that get the messages on *channel*, with their patterns."""
+        """
+        Map each subscriber that gets the messages on *channel* to its patterns that match.
+
+        Among the patterns, None stands for a subscription to the channel by name.
+        """
         patterns: dict[Subscriber, list[str | None]] = {}
         for found in self.covering(kind, channel):
             for subscriber, pattern in found:
@@ -203,10 +217,10 @@ class Channels:
 
     def _drop_all(self, why: str) -> Steps[None]:
         """
-        Disconnect all subscribers, except those that only follow Sentinel's channels.
+        Disconnect all subscribers, except those that subscribe only to Redis Sentinel's channels.
 
-        Each server sends Sentinel's messages itself, not through the replicated log, so those
-        subscribers miss nothing.
+        Those subscribers cannot miss a message, because each server generates the messages on
+        Sentinel's channels locally. These messages do not pass through the replicated log.
         """
         yield  # Do it later: the replication code may be in the middle of handling an event.
         listed: Audience = {}
@@ -239,40 +253,44 @@ class Subscriber:
         *on_error* gets any exception that is raised while the subscriptions change.
         """
         self._names_bytes = 0
-        """About how much memory its subscriptions take."""
+        """Roughly how many bytes of memory this subscriber's subscriptions take."""
         self.backlog_bytes = 0
-        """The size of the messages that wait."""
+        """The size, in bytes, of the messages that have not been written to the client yet."""
         self._channels, self.intake, self._output = channels, intake, output
         self._on_turn, self._on_error, self.close = on_turn, on_error, close
         self._names: dict[NameKind, dict[str, str]] = defaultdict(dict)
-        """Its channels and patterns by kind, each with the user who has subscribed to it."""
+        """
+        The subscriptions, grouped by kind. Each inner dict maps a channel or pattern to the user
+        who was logged in when the subscription was made.
+        """
         self._backlog: list[resp.Reply] = []
         """The encoded messages that have not been written to the client yet."""
 
     @property
     def held_bytes(self) -> int:
-        """About how much memory it holds."""
+        """Roughly how many bytes the subscriptions and the unsent messages take in memory."""
         return self.backlog_bytes + self._names_bytes
 
     @property
     def is_listening(self) -> bool:
         """
-        Whether it has subscriptions.
+        Whether this subscriber has any subscriptions.
 
-        After :meth:`stop` this is false, even while :class:`Channels` has yet to remove the
-        subscriptions.
+        This becomes false as soon as :meth:`stop` is called, although :class:`Channels` removes the
+        subscriptions only later.
         """
         return self._names_bytes > 0
 
     def may_read(self, channel: str) -> bool:
-        """Tell whether it may get the messages on *channel*."""
+        """Tell whether this subscriber's user may get the messages on *channel*."""
         return may_read(self.intake.caller.login.rights, channel)
 
     def change(self, action: Subscribe, on_reply: Callable[[resp.Reply], None]) -> Steps[None]:
         """
-        Return the job that performs *action*, and then calls *on_reply* with the reply.
+        Subscribe or unsubscribe as *action* says, and then call *on_reply* with the reply.
 
-        The reply begins with any messages that still wait for this subscriber.
+        This is a generator that yields wherever it may be paused. Any messages that have not been
+        written to this subscriber yet are put in front of the reply.
         """
         try:
             yield from self._change(action, on_reply)
@@ -314,8 +332,8 @@ class Subscriber:
         self._backlog.append(run.pushes(patterns, self.intake.caller.encoding))
         self.backlog_bytes += len(self._backlog[-1])
         if self.backlog_bytes > FREE_BYTES:
-            # Call back at once, so that this subscriber's memory is checked against the limit
-            # before the same messages are queued for thousands of other subscribers.
+            # Notify the connection now, not later, so that it checks this subscriber's memory
+            # against the limit before the same messages are queued for thousands of others.
             self._on_turn()
         else:
             self._channels.soon(self._on_turn)
@@ -358,7 +376,7 @@ class Subscriber:
 
 
 def size_of_requests(requests: Iterable[Command]) -> int:
-    """Return about how much memory a log entry with these *requests* takes while it is kept."""
+    """Estimate the memory, in bytes, taken by the *requests* of one entry of the replicated log."""
     return JOB_BYTES + sum(WORD_BYTES * len(one) + characters_in(one) for one in requests)
 
 

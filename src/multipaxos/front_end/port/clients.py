@@ -16,7 +16,7 @@ _FIELDS = {"addr": attrgetter("peer"), "laddr": attrgetter("own"), "user": attrg
 
 
 def list_clients(port: PortContext, words: Sequence[str]) -> str:
-    """Return the text of CLIENT LIST, whose arguments are the lower-case *words*."""
+    """Return the text that CLIENT LIST replies with. *words* are its arguments, in lower case."""
     callers = sorted(port.callers(), key=attrgetter("number"))
     at_proxies: list[ConnectionState] = []
     match words:
@@ -37,7 +37,11 @@ def list_clients(port: PortContext, words: Sequence[str]) -> str:
 
 
 def kill_clients(port: PortContext, words: Sequence[str], caller: ConnectionState) -> resp.Reply:
-    """Run CLIENT KILL. *words* are pairs of a filter and its value, or a single address."""
+    """
+    Run CLIENT KILL with the arguments in *words*.
+
+    The arguments are either one address, or alternating filter names and filter values.
+    """
     is_address = len(words) == 1
     words = ("addr", *words) if is_address else ("skipme", "yes", *words)
     if len(words) % 2:

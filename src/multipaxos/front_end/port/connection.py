@@ -2,8 +2,8 @@
 One client's connection. Requests are answered in order.
 
 The *back end* is the server or the proxy that takes the requests to the cluster. The *I/O worker*
-is a fast path that serves a busy connection's socket for a while, if its client sends only single
-commands: see :mod:`.io_worker`.
+(see :mod:`.io_worker`) is a fast path for busy clients that send one command at a time. It takes
+over such a client's socket for a while, and then gives it back.
 """
 
 from collections.abc import Callable
@@ -67,14 +67,15 @@ LINGER_SECONDS = 0.02
 """How often a stopping server checks whether a client has received its last replies."""
 
 READ_AHEAD_BYTES = 2 * 2**20
-"""The limit on the input that is buffered during a request. Beyond it, reading pauses."""
+"""How much input may be buffered while an earlier request is served. Beyond it, reading pauses."""
 
 SIMPLE_IN_A_ROW = 16
 """After this many unpipelined commands in a row, a connection is handed to the I/O worker."""
 HAND_OFF_SECONDS = 10.0
 """
-How long the I/O worker keeps a connection before it must give it back. The worker has no timers, so
-it could not close the connection of a client that has stalled.
+How long the I/O worker may keep a connection before it must give the connection back.
+
+The worker has no timers. Without this limit, a stalled client would never be disconnected.
 """
 
 FAILED = resp.error(f"UNKNOWN {OUR_BUG}; the request may have taken effect")
@@ -86,13 +87,14 @@ class ClientConnection(Protocol):
     """
     One client's connection.
 
-    It controls the flow: when to read, when to serve the next request, and when to close. Each
-    request goes to the back end's session, which passes most of them on to the dispatcher. One
+    This class decides when to read, when to serve the next request, and when to close. It does not
+    execute requests itself. It gives each one to ``session``, the object that the back end keeps
+    for this client, and ``session`` passes most of them on to ``dispatcher`` for execution. One
     request or pipeline is served at a time, which keeps the replies in order.
     """
 
     def __init__(self, port: PortContext, open_session: Callable[[Self], Session]) -> None:
-        """Create a connection for *port*, not yet connected."""
+        """Create a connection without a socket yet. *port* is the state that connections share."""
         self.port = port
         self.tcp: TcpTransport
         self.output: Output
@@ -104,8 +106,8 @@ class ClientConnection(Protocol):
         self.session = open_session(self)
         self._input_has_ended = False
         """
-        Whether to close once the received requests are served, as after the client has closed its
-        end.
+        Whether to close the connection once all received requests are served. This is set when the
+        client closes its sending side, and by :meth:`finish`.
         """
         self._input_is_stopped = False
         """Whether reading from the socket is paused, because too much input waits."""
@@ -121,8 +123,8 @@ class ClientConnection(Protocol):
         self._opened_at = self._silent_since = port.clock.seconds()
         self._excused_at = self._opened_at
         """
-        The last time at which the client was idle for a valid reason, such as being between two
-        requests. The idle timeout never starts earlier than this.
+        The last time at which the client was found idle for a valid reason, such as being between
+        two requests. Idle time before that moment does not count towards the idle timeout.
         """
         self._request_began: float | None = None
         """When the first bytes of an incomplete request arrived."""
@@ -166,7 +168,7 @@ class ClientConnection(Protocol):
         self._assemble()
 
     def _assemble(self) -> None:
-        """Create the parts that depend on the port."""
+        """Create the subscriber and the dispatcher. Both must be rebuilt when ``port`` changes."""
         self.subscriber = Subscriber(
             self.port.channels,
             self.intake,
@@ -213,7 +215,7 @@ class ClientConnection(Protocol):
 
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Forget the client. A request that was already sent to other servers may still apply."""
+        """Forget the client. A request already sent to other servers may still take effect."""
         self._is_closing = True
         self._silence.cancel()
         self.port.connections.pop(self, None)
@@ -246,8 +248,8 @@ class ClientConnection(Protocol):
         """
         Send the *reply* to a request that had to wait.
 
-        If the reply is long, the memory of *result*, from which it is encoded, is counted against
-        the client until the reply is written.
+        *result* is the value from which the reply is encoded. While a long reply is being written,
+        the size of *result* counts towards the client's memory use.
         """
         if self.port.recorder.behind and self.intake.caller.number in self.port.recorder.behind:
             reply = self.port.recorder.after_lines(self.intake.caller, reply)
@@ -282,12 +284,12 @@ class ClientConnection(Protocol):
 
     @property
     def awaits_pushes(self) -> bool:
-        """Whether the client waits for messages or a stream of changes, and is not closing."""
+        """Whether the client is a subscriber or runs MULTIPAXOS WATCH. False once it is closing."""
         is_listening = bool(self.intake.caller.subscriptions) or self.session.is_streaming
         return is_listening and not self._is_closing
 
     def activity(self) -> dict[str, object]:
-        """Return its age, its idle time and its last command, as CLIENT LIST shows them."""
+        """Return the connection's age, idle time and last command, as CLIENT LIST shows them."""
         now = self.port.clock.seconds()
         is_active = self._is_serving or self._recall is not None
         return {
@@ -329,7 +331,8 @@ class ClientConnection(Protocol):
 
     def _close_socket(self) -> None:
         # Keep the socket open until the client has received its replies. If another request arrived
-        # at a closed socket, the system would reset the connection and discard them.
+        # at a closed socket, the operating system would reset the connection, and the replies still
+        # in transit would be lost.
         if self._lingers and is_in_transit(self.tcp):
             self.intake.clear()
             self._silence.set(self.port.clock, LINGER_SECONDS, self._close_socket)
@@ -345,9 +348,10 @@ class ClientConnection(Protocol):
 
     def fail(self, error: Exception) -> None:
         """
-        Close after an unexpected *error*, and tell the client unless a reply is half written.
+        Close the connection after an unexpected *error*.
 
-        It is no longer known which requests are still owed a reply, so the connection cannot go on.
+        The connection cannot go on, because it is no longer known which requests are still owed a
+        reply. The client gets a last error reply, unless another reply is only partly written.
         """
         if self.port.back_end.is_halted:
             # The error has stopped the whole server. Pass it on instead of closing one connection.
@@ -410,7 +414,7 @@ class ClientConnection(Protocol):
         )
 
     def _serve(self) -> None:
-        """Serve the received requests, until one has to wait or the time for this client is up."""
+        """Serve the received requests, until one has to wait or other clients must get a turn."""
         if self._recall is not None:
             return
         turns, seconds = self.port.turns, self.port.clock.seconds
@@ -431,12 +435,14 @@ class ClientConnection(Protocol):
                 if self.port.io_worker is not None:
                     self._count_simple(action)
                 if self.subscriber.backlog_bytes:
-                    self.subscriber.flush()  # No message may follow an UNSUBSCRIBE.
+                    # Send the queued Pub/Sub messages first. This request may be an UNSUBSCRIBE,
+                    # and no message may be sent after that.
+                    self.subscriber.flush()
                 self.session.perform(action)
                 self._served_bytes = unserved_bytes - (left_bytes := len(self.intake))
                 if left_bytes and seconds() > began + SLICE_SECONDS and self._is_free:
-                    # Commands such as PING never wait, so a long pipeline of them must pause for
-                    # others.
+                    # Let other clients run, and continue later. Commands such as PING never wait,
+                    # so a long pipeline of them would otherwise block the event loop.
                     self.port.clock.callLater(0, self._serve)
                     break
         except Exception as error:  # noqa: BLE001 - it is contained
@@ -447,7 +453,11 @@ class ClientConnection(Protocol):
         self._end_turn(has_served=has_served)
 
     def _end_turn(self, *, has_served: bool) -> None:
-        """Restart the timeout, send any buffered replies, and decide whether to go on reading."""
+        """
+        Finish a round of serving: send buffered replies, and decide whether to go on reading.
+
+        Restart the idle timeout if a request was served, or if a new one has begun to arrive.
+        """
         if has_served:
             self.note_activity()
         elif self._request_began != self._silent_since and len(self.intake) and self._is_free:
@@ -458,7 +468,8 @@ class ClientConnection(Protocol):
         self._regulate_input()
 
     def _push_messages(self) -> None:
-        if self.proposals.pending is None:  # As in Redis, a pending reply is sent before messages.
+        # As in Redis, Pub/Sub messages are held back until the current request has its reply.
+        if self.proposals.pending is None:
             self.subscriber.flush()
         self.count_memory()
 
@@ -487,15 +498,17 @@ class ClientConnection(Protocol):
         self.count_memory()
         if self._is_closing or self._input_has_ended:
             return
-        # Keep reading while a request is pending, to notice a disconnect. Stop once the buffer is
-        # full. The exception is a large request that is next to be served and is still incomplete.
+        # Keep reading while a request is pending, to notice a disconnect, but only up to
+        # READ_AHEAD_BYTES. That limit does not apply if the next request to be served is still
+        # incomplete, because a large request could otherwise never arrive in full.
         is_full = len(self.intake) > READ_AHEAD_BYTES and not (
             self._is_free and self.intake.is_within_request
         )
         if self.output.is_full or self.dispatcher.waiter is not None:
-            # Keep reading from a client that has logged in. It may not read any reply until it has
-            # sent its whole pipeline, and if it is blocked, we must notice when it leaves. The
-            # memory budget limits its buffer.
+            # The client is not reading its replies, or waits in a blocking command. Keep reading
+            # its input if it has logged in. Some clients send a whole pipeline before they read any
+            # reply, and we must notice when a blocked client disconnects. The memory budget still
+            # limits the input buffer.
             is_full = not self.intake.caller.is_trusted
         if is_full != self._input_is_stopped:
             self._input_is_stopped = is_full
@@ -506,8 +519,8 @@ class ClientConnection(Protocol):
 
     def note_activity(self) -> None:
         """Restart the timeout after which a silent client is disconnected."""
-        # Only note the time. Moving the timer instead would make Twisted search all its timers for
-        # each request.
+        # Only store the time, which the timer checks when it fires. Rescheduling the timer would
+        # make Twisted search all its timers on every request.
         self._silent_since = self.port.clock.seconds()
 
     def _may_be_silent(self) -> bool:
@@ -540,11 +553,11 @@ class ClientConnection(Protocol):
         self, *, unread: bytes, unsent: bytes, long_result: Result, pieces: resp.Pieces | None
     ) -> None:
         """
-        Serve the client again, after the I/O worker has done so.
+        Take the connection back from the I/O worker, and resume serving the client.
 
         *unread* has the bytes that the worker has received but not served, and *unsent* has those
-        that it could not send. If the worker leaves a long reply to this connection, *pieces*
-        yields that reply, which is encoded from *long_result*.
+        that it could not send. If a long reply is still to be written, *pieces* yields its encoded
+        parts, and *long_result* is the value from which they are encoded.
         """
         self._end_hand_off()
         self.note_activity()
@@ -556,7 +569,12 @@ class ClientConnection(Protocol):
         self.port.clock.callLater(0, self._serve)
 
     def _count_simple(self, action: Action) -> None:
-        """Count *action* if the I/O worker could have served it: one command, sent by itself."""
+        """
+        Count the consecutive requests that the I/O worker could have served.
+
+        Such a request is a single command that was not pipelined. If *action* is anything else,
+        the count goes back to zero.
+        """
         is_simple = (
             (
                 action.encoding is not None

@@ -49,7 +49,12 @@ class PortContext:
         on_served: OnServed | None = None,
         is_coalescing: bool = True,
     ) -> None:
-        """Serve clients with the state machine and limits in *rules*, and memory from *budget*."""
+        """
+        Create the shared state, without any connections yet.
+
+        *rules* has the state machine and the limits on requests. *budget* limits how much memory
+        all clients together may use.
+        """
         self.back_end, self.rules, self.clock = back_end, rules, clock
         self.recorder, self.log, self.budget = recorder, recorder.log, budget
         self.statistics, self.on_served = statistics, on_served
@@ -98,7 +103,11 @@ class PortContext:
         return sum(bool(caller.subscriptions) for caller in self.callers())
 
     def dismiss(self, leaving: Collection[Any]) -> None:
-        """End the connections that are *leaving*, once their requests are answered."""
+        """
+        Close each connection in *leaving* once its requests are answered.
+
+        Abort those that are still open after DISMISSAL_SECONDS.
+        """
 
         def abort_the_rest() -> None:
             for connection in leaving:
@@ -124,8 +133,9 @@ class PortContext:
         def ended(outcome: Outcome) -> None:
             if count := self.on_served:
                 count(commands_of(command), type(outcome), self.clock.seconds() - began)
-            # Do not audit scripts here. Their writes are audited separately, from the list in their
-            # result, even if the client has left.
+            # A request that runs scripts is not written to the audit log here. A script's result
+            # lists the writes that it made, and other code logs those writes. That code does so
+            # even if the client has disconnected.
             if self.recorder.is_auditing and not is_job:
                 self.recorder.ended(caller, command, outcome)
 

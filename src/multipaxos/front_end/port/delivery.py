@@ -1,5 +1,5 @@
 """
-The queue in which published messages wait for delivery, and their encoding.
+Queues published messages for delivery, and encodes them.
 
 A *run* is a series of consecutive messages on one channel, which are encoded and delivered
 together.
@@ -18,7 +18,7 @@ from multipaxos.machines.state_machine import Command
 MESSAGES_TOGETHER = 128
 """The most messages in one run."""
 CHARACTERS_TOGETHER = 16 * 1024
-"""About how many characters a run has, unless a single message is longer."""
+"""The approximate size limit of a run, in characters. A longer message is a run by itself."""
 
 KIND_OF = {PUBLISH: NameKind.CHANNEL, SPUBLISH: NameKind.SHARD}
 
@@ -41,7 +41,11 @@ class DeliveryQueue:
         return bool(self._jobs)
 
     def add(self, job: Steps[None], size: int = 0) -> None:
-        """Queue a *job* that holds *size* bytes. If it is the only one, take its first step now."""
+        """
+        Queue *job*, which holds *size* bytes of memory.
+
+        If the queue is empty, run the job up to its first ``yield`` right away.
+        """
         if not self._jobs and next(job, _ENDED) is _ENDED:
             return
         if not self._jobs:
@@ -50,7 +54,11 @@ class DeliveryQueue:
         self.held_bytes += size
 
     def shed(self, instead: Steps[None]) -> None:
-        """Drop all waiting jobs that hold messages, and queue the job in *instead* to run next."""
+        """
+        Drop all waiting jobs that hold messages. The job at the front of the queue is kept.
+
+        *instead* is a job that replaces the dropped ones. It runs right after the front job.
+        """
         first = self._jobs.popleft()
         self._jobs = deque([first, (instead, 0), *(one for one in self._jobs if not one[1])])
         self.held_bytes = first[1]
@@ -65,7 +73,7 @@ class DeliveryQueue:
 
 
 def runs_of(messages: Iterable[Command]) -> Iterator[tuple[NameKind, str, list[str]]]:
-    """Yield the kind, the channel and the texts of each run of *messages*."""
+    """Group *messages* into runs. Yield (kind of channel, channel name, texts) for each run."""
     kind, channel, texts, size = NameKind.CHANNEL, "", list[str](), 0
     for verb, name, text in messages:
         is_full = len(texts) == MESSAGES_TOGETHER or size + len(text) > CHARACTERS_TOGETHER
@@ -79,7 +87,12 @@ def runs_of(messages: Iterable[Command]) -> Iterator[tuple[NameKind, str, list[s
 
 
 class MessageRun:
-    """Consecutive messages on one channel, encoded once for subscribers with equal patterns."""
+    """
+    Consecutive messages on one channel.
+
+    The encoded messages are cached, so that they can be reused for the next subscriber if it has
+    subscribed to the same patterns.
+    """
 
     def __init__(self, kind: NameKind, channel: str, texts: Iterable[str]) -> None:
         """Encode *texts*."""
@@ -88,13 +101,14 @@ class MessageRun:
         """The encoded channel and text of each message."""
         self.size = sum(map(len, self._bodies))
         self._last: dict[int, tuple[Sequence[str | None], resp.Reply]] = {}
-        """For each protocol version, the last result of :meth:`pushes` and its patterns."""
+        """The last call of :meth:`pushes` for each RESP version, as (patterns, encoded result)."""
 
     def pushes(self, patterns: Sequence[str | None], encoding: resp.Encoding) -> resp.Reply:
         """
-        Encode each message once for each of *patterns*.
+        Encode the messages for one subscriber.
 
-        Among the patterns, None stands for a subscription to the channel itself.
+        *patterns* are the subscriber's patterns that match the channel, where None stands for a
+        subscription to the channel itself. Each message is repeated once per pattern.
         """
         last = self._last.get(encoding.version)
         if last is None or last[0] != patterns:
@@ -106,6 +120,10 @@ class MessageRun:
 
 
 def push(words: Sequence[resp.Reply], encoding: resp.Encoding, *, more: int = 0) -> resp.Reply:
-    """Encode the start of a push message. *more* is the number of words still to be appended."""
+    """
+    Encode a push message that begins with the encoded elements in *words*.
+
+    *more* is the number of further elements, which the caller will append.
+    """
     mark = b">" if encoding.version >= resp.NEWER_VERSION else b"*"
     return b"%b%d\r\n%b" % (mark, len(words) + more, b"".join(words))

@@ -47,7 +47,12 @@ WRONG_PASSWORD = resp.error("WRONGPASS invalid username-password pair or user is
 
 
 class Dispatcher:
-    """Performs those actions of one client that are the same at a server and at a proxy."""
+    """
+    Performs one client's actions.
+
+    It covers only the actions that a server and a proxy handle in the same way. The others are
+    performed by the client's :class:`Session`.
+    """
 
     def __init__(
         self,
@@ -58,12 +63,16 @@ class Dispatcher:
         *,
         close: Callable[[], None],
     ) -> None:
-        """Serve the client whose requests *proposals* submits. *close* ends its connection."""
+        """
+        Create the dispatcher for one client.
+
+        *proposals* submits the client's requests to the cluster. *close* closes its connection.
+        """
         self._port, self._intake = proposals.port, proposals.intake
         self._proposals, self._output, self._subscriber = proposals, output, subscriber
         self._session, self._close = session, close
         self.waiter: Waiter | None = None
-        """Set while the client waits in a blocking command."""
+        """The blocking command, such as BLPOP, in which the client waits; None if there is none."""
         self.end_waiting: Callable[[], object] | None = None
         """
         A function that cancels the client's current wait, such as a blocking command.
@@ -73,11 +82,14 @@ class Dispatcher:
         """
         self.long_request_bytes = 0
         """
-        The memory that the arguments of the current long request take as Python objects, in
-        addition to their bytes.
+        The estimated overhead, in bytes, of holding the arguments of the current long request as
+        Python objects. The contents of the arguments are not included.
         """
         self._on_checked: OnOutcome | None = None
-        """Set while EXEC waits to hear whether its watched keys were written."""
+        """
+        The callback that is told whether any watched key was written. It is None except while EXEC
+        waits for that answer.
+        """
         self._is_finishing = False
         """Whether the connection is to close as soon as its client has its replies."""
 
@@ -116,7 +128,12 @@ class Dispatcher:
         self._output.send(reply)
 
     def reply(self, reply: resp.Reply | resp.Pieces, result: Result = None) -> None:
-        """End the client's wait, and send *reply*. Pass the *result* that a long reply encodes."""
+        """
+        End the client's wait, and send *reply*.
+
+        If the reply is long, *result* must be the value from which it is encoded, so that the
+        value's size counts towards the client's memory use.
+        """
         self.end_waiting = None
         self._intake.count_if_error(reply)
         self._proposals.on_reply(reply, result)
@@ -134,7 +151,7 @@ class Dispatcher:
         self.end_waiting = self.waiter = self._on_checked = None
 
     def fail(self, reason: str) -> None:
-        """Answer the waiting request with an error, because no majority can be reached."""
+        """Fail the waiting request, because a majority of the servers cannot be reached."""
         if (on_checked := self._on_checked) is None:
             self._proposals.fail(reason)
         else:
@@ -142,7 +159,12 @@ class Dispatcher:
             on_checked(Refused(reason=reason))
 
     def finish(self) -> None:
-        """Prepare to close. Disconnect a blocked client now, unless a pop for it is under way."""
+        """
+        Prepare for the connection to close, by ending any blocking command such as BLPOP.
+
+        A blocked client is normally disconnected at once. But if an attempt to pop an element for
+        it is already under way, its wait ends only after that attempt.
+        """
         self._is_finishing = True
         if self.waiter is not None and self.waiter.pop is None:
             self._close()
@@ -150,7 +172,7 @@ class Dispatcher:
             self.waiter.is_up = True
 
     def give_up(self) -> None:
-        """Cancel the client's wait. A request already sent to other servers may still apply."""
+        """Cancel the client's wait. A request already sent to other servers may yet take effect."""
         self.stop_waiting()
         self._output.stop()
         self._proposals.give_up()
@@ -161,10 +183,13 @@ class Dispatcher:
             intake.count(action := result())
             self._session.perform(action)
             if not (self.end_waiting or self._proposals.pending or self._output.is_writing):
-                self.reply(b"")  # The real reply is sent. An empty one resumes serving.
+                # The action has already sent its reply. Report an empty reply as well, because that
+                # makes the connection go on to the next request.
+                self.reply(b"")
 
         port, intake = self._port, self._intake
-        self.long_request_bytes = 2 * WORD_BYTES * len(request)  # Each word is bytes, then text.
+        # Each argument exists as two Python objects: as bytes, and as the decoded str.
+        self.long_request_bytes = 2 * WORD_BYTES * len(request)
         work = partial(interpret_long, request, intake.caller, intake.rules, port.back_end.machine)
         self.end_waiting = port.packing.begin(in_thread(work), self._proposals.guarded(interpreted))
 
@@ -173,8 +198,8 @@ class Dispatcher:
         if isinstance(reply, Ask):
             reply = cast("resp.Reply", reply_at_once(reply, self._port, caller))
         if caller.queued is not None and len(self._intake):
-            # Hold back each QUEUED while more input waits. Most clients send a whole transaction at
-            # once, and a write for each reply would only wake them.
+            # Buffer the QUEUED reply while more input waits. Most clients send a whole transaction
+            # at once, so writing each reply separately would wake the client up needlessly.
             self._output.kept += reply
         else:
             if self._intake.caller.subscriptions and not caller.subscriptions:

@@ -1,5 +1,5 @@
 """
-Hands a client's scripts to the back end (the server or proxy), and replies to them.
+Hands a client's scripts to the back end (the server or proxy), and sends the client their results.
 
 A *job* holds scripts and commands that are submitted together and run atomically.
 """
@@ -25,7 +25,11 @@ def job_of(
     caller: ConnectionState,
     conditions: Sequence[Command] = (),
 ) -> ScriptJob:
-    """Return the job that performs *actions* atomically for *caller*, if the *conditions* hold."""
+    """
+    Build a job that performs *actions* atomically for the client *caller*.
+
+    The job runs only if all *conditions* hold, such as that no watched key was written.
+    """
     task = Task([], list(conditions), caller.encoding.version)
     task.rights = None if caller.login.rights is ALL_RIGHTS else caller.login.rights
     job = ScriptJob(task, size=sum(map(size_in_transaction, task.conditions)))
@@ -43,7 +47,7 @@ def job_of(
 
 
 def error_of(outcome: Outcome) -> resp.Reply | None:
-    """Return the error of a job with this *outcome*; None if the job has its replies."""
+    """Return the error reply if *outcome* says that a job has failed as a whole, otherwise None."""
     if not isinstance(outcome, Chosen):
         return not_done(outcome)
     return resp.Encoding().result(outcome.result) if isinstance(outcome.result, Failure) else None
@@ -57,14 +61,15 @@ def evaluate(proposals: Proposals, scripts: Sequence[Evaluate]) -> None:
     def reply_to(outcome: Outcome) -> resp.Reply:
         error, replies = error_of(outcome), job.replies or []
         if len(scripts) > 1 and error is not None and not job.may_have_run(outcome):
-            # One script may have exceeded a limit. Run them one by one, so that only it fails.
+            # The whole job has failed, perhaps because a single script exceeded a limit. Retry the
+            # scripts one by one, so that the other scripts can succeed.
             intake.put_back(scripts)
             return b""
         replies = replies if error is None else [error] * len(scripts)
         statistics.add_scripts(intake.caller, scripts, replies, proposals.seconds_taken)
         if isinstance(scripts[0].step, Compile) and not replies[0].startswith(b"-"):
-            # Send the source to all servers. Even if that fails, the script is loaded at this
-            # server, so the reply is its digest in any case.
+            # This is SCRIPT LOAD, so send the source to all servers. Reply with the script's digest
+            # even if the sending fails, because the script is already loaded at this server.
             (source,), (digest,) = job.task.sources.values(), replies
             proposals.submit(announcement(source), lambda _: digest)
             return b""

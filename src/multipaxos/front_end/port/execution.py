@@ -1,7 +1,8 @@
 """
-Submits a transaction at EXEC, and builds its reply. ``commands.transactions`` has queued it.
+Serves EXEC: submits the commands that a client has queued since MULTI, and builds the reply.
 
-*caller* is the state of the client's connection, which holds the queued commands.
+The queuing itself is done in ``commands.transactions``. In this module, *caller* is the state of
+the client's connection, which holds the queued commands.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -59,9 +60,10 @@ def pack_queued(proposals: Proposals, caller: ConnectionState, machine: StateMac
     # All commands of a transaction get the same time of day: that of EXEC.
     dated, now = proposals.port.rules.machine.dated, wall_milliseconds()
     commands = [dated(action.command, now) for action in actions if isinstance(action, Propose)]
-    # Use a real transaction if there are conditions or writes, and a cheaper pipeline otherwise. At
-    # the memory quota, a pipeline might have only some of its writes refused, whereas a transaction
-    # is refused as a whole.
+    # Submit the commands as a pipeline where possible, because that is cheaper than a transaction.
+    # A transaction is needed to check conditions, such as those of WATCH. It is also used for
+    # writes, if the state machine is new enough. When memory is full, a transaction is refused as a
+    # whole, whereas a pipeline might have only some of its writes refused.
     may_exceed = pipelines.knows_fingerprints(machine) and not all(map(machine.is_read, commands))
     if caller.conditions or may_exceed:
         command = pipelines.pack_conditional(caller.conditions, commands)
@@ -108,7 +110,7 @@ def execute(proposals: Proposals, packed: Packed | None = None) -> None:
 def _execute_scripts(
     proposals: Proposals, job: ScriptJob, actions: Sequence[Action], caller: ConnectionState
 ) -> None:
-    """Submit a transaction that has scripts. *job* holds them and its other commands."""
+    """Submit a transaction that has scripts. *job* holds both its scripts and its commands."""
 
     def reply_to(outcome: Outcome) -> resp.Reply | resp.Pieces:
         error = error_of(outcome)
@@ -124,7 +126,7 @@ def _execute_scripts(
 
 
 def no_array(caller: ConnectionState) -> resp.Reply:
-    """Return the reply of a transaction that was aborted, or of a wait that has timed out."""
+    """Return the nil reply for an aborted EXEC, or for a blocking command that has timed out."""
     return resp.NO_ARRAY if caller.encoding.version < resp.NEWER_VERSION else resp.NOTHING
 
 
@@ -151,7 +153,9 @@ def _replies(
             reply = reply_at_once(cast("Question", action), port, caller)
             yield from [reply] if isinstance(reply, bytes) else reply
             if not isinstance(action, bytes):
-                yield b""  # That answer may have been slow, so pause for other work.
+                # Computing this reply may have taken long. An empty piece makes the writer pause,
+                # so that other clients can be served.
+                yield b""
 
 
 def _pieces_of(action: Propose | Evaluate, result: Result) -> resp.Pieces:

@@ -3,7 +3,10 @@
 import resource
 
 RESERVED_FILES = 200
-"""Descriptors reserved for everything but clients: state, peers, metrics and logs."""
+"""
+The number of file descriptors that clients may not use. They are kept for the server's data files,
+its connections to other servers, metrics and logs.
+"""
 
 
 def allowed_connections(connections: int) -> int:
@@ -20,6 +23,6 @@ def allowed_connections(connections: int) -> int:
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (granted, hard))
     except (OSError, ValueError):
-        # Some systems have a further limit that getrlimit does not report.
+        # Some systems have a further limit that getrlimit does not report. Keep the current limit.
         granted = soft
     return max(1, min(connections, granted - RESERVED_FILES))

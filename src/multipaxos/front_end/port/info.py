@@ -1,4 +1,8 @@
-"""The format of INFO, and its sections on clients, which a server and a proxy fill alike."""
+"""
+Formats and parses the reply to INFO.
+
+This module also fills in the fields about clients, which are the same for a server and a proxy.
+"""
 
 from collections.abc import Collection, Mapping
 from datetime import timedelta
@@ -14,10 +18,10 @@ Info: TypeAlias = Mapping[str, Mapping[str, object]]
 
 
 def with_clients(info: Info, port: PortContext) -> Info:
-    """Return *info* with the fields that describe the process of *port*, and its clients."""
+    """Return *info* with added fields about this process and about the clients of *port*."""
     statistics = port.statistics
-    # A proxy has a separate port object for each login. All of them share one table of connections,
-    # and the statistics.
+    # A proxy has a separate PortContext for each login, so collect them all and add up their
+    # counts. The connections and the statistics need no adding up, because they are shared.
     ports = {port, *(connection.port for connection in port.connections)}
     waiting = sum(each.proposals.pending is not None for each in port.connections)
     waiting += sum(len(one.io_worker.waiting) for one in ports if one.io_worker is not None)

@@ -1,10 +1,11 @@
 """
-The I/O worker: a fast path between busy clients and the back end. It is not a thread.
+The I/O worker: a fast path that borrows a busy client's socket from its ClientConnection.
 
 A connection that sends many single commands or EVALSHAs in a row, without pipelining, is handed to
 the worker. The worker reads all its sockets in one loop, and submits their commands as a batch. It
-gives a connection back as soon as the client sends anything else, or if a batch of scripts was
-refused as a whole. The worker only saves time: without it, clients get the same replies.
+gives a socket back to the ClientConnection as soon as the client sends anything else, or if a batch
+of scripts was refused as a whole. The worker is not a thread. It only saves time: without it,
+clients get the same replies.
 
 The *back end* is the server or proxy that takes requests to the cluster. A *job* is a batch of
 scripts that is submitted as one request.
@@ -50,21 +51,23 @@ The maximum number of sockets that are read in one turn of the event loop. The l
 and the messages from other servers from being delayed.
 """
 READ_BYTES = 16 * 1024
-"""How much is read from a socket at a time. A longer request is left to its connection."""
+"""The most bytes read from a socket at a time. The worker does not serve a longer request."""
 LEFT_TO_CONNECTION = (
     frozenset(name for name in HEAVY if COMMANDS[name].reads) | ADMIN_COMMANDS | {*PUBLISHING}
 )
 """
-The commands that the worker does not serve.
+The commands that the worker does not serve:
 
-These are the administrative commands, which must be logged, the commands that publish a message,
-and the reads that may have long replies.
+- Reads that may have long replies.
+- Administrative commands, because they must be logged.
+- Commands that publish a message.
 """
 
 _SPLITS = {b"%d\r" % count: 2 * count for count in range(1, 10)}
 """
-How many lines precede the last argument of a request. The key is the two bytes after the request's
-leading ``*``, which give its number of arguments.
+Maps the start of a RESP request to the number of lines that precede its last argument.
+
+The start is the two bytes after the leading ``*``: the number of arguments, and a carriage return.
 """
 _pack: Any = hiredis.pack_command
 
@@ -79,17 +82,15 @@ class _Client:
     login: Login
     database: int
     is_leaving: bool = False
-    """
-    Whether the worker must give the socket back to its connection as soon as the client has its
-    reply.
-    """
+    """Whether to give the socket back to ``connection`` once the client has its reply."""
     job: ScriptJob | None = None
     """The job that contains the client's script; None unless the client waits for a script."""
     request: bytes = b""
-    """The client's EVALSHA as it was received, in case its connection must serve it again."""
+    """The raw bytes of the client's EVALSHA, kept in case ``connection`` has to resubmit it."""
     unread: bytes = b""
     """
-    The bytes that the client has sent while it waited for a reply. Its connection will serve them.
+    The bytes that the client has sent while it waited for a reply. The worker does not serve them,
+    but passes them to ``connection`` when it gives the socket back.
     """
 
     @property
@@ -100,11 +101,11 @@ class _Client:
 
 class IoWorker:
     """
-    Serves the connections that were handed to it. Twisted watches it like a single socket.
+    Serves the connections that were handed to it. To Twisted, the worker looks like one socket.
 
-    Invariant: a connection has at most one command under way here, and goes back only when it has
-    none. So replies keep the order of their requests, whether the worker or the connection writes
-    them.
+    Invariant: the worker has at most one unanswered command per client, and gives a socket back
+    only when that client has no unanswered command. So replies keep the order of their requests,
+    whether the worker or the ClientConnection writes them.
     """
 
     def __init__(self, port: PortContext) -> None:
@@ -117,7 +118,7 @@ class IoWorker:
         self._poll = select.epoll()
         self._clients: dict[ClientConnection, _Client] = {}
         self._polled: dict[int, _Client] = {}
-        """The clients whose sockets it reads, by file descriptor."""
+        """The clients whose sockets are registered with epoll, by file descriptor."""
         self.waiting: dict[_Client, float] = {}
         """The clients that wait for a reply, and since when."""
         self._reactor.addReader(self)
@@ -155,10 +156,12 @@ class IoWorker:
             self._answer({client: command}, Unknown(reason="the connection closed"))
 
     def fail_all(self, reason: str) -> None:
-        """Answer all waiting clients with an error, because no majority can be reached."""
+        """Send all waiting clients an error, because a majority of the servers is unreachable."""
         for client in tuple(self.waiting):
             if client not in self.waiting:
-                continue  # Withdrawing an earlier client's script has given this client back too.
+                # This client's script was in one batch with that of an earlier client. The batch
+                # has been cancelled, and this client's socket has already been given back.
+                continue
             command = self._withdraw(client)
             kind = Refused if self._port.rules.machine.is_read(command) else Unknown
             self._answer({client: command}, kind(reason=reason))
@@ -209,11 +212,11 @@ class IoWorker:
             self._run(calls)
 
     def logPrefix(self) -> str:
-        """Return its name in Twisted's log."""
+        """Return the worker's name in Twisted's log."""
         return "worker"
 
     def connectionLost(self, _: object) -> None:
-        """Do nothing: the reactor stops, and the server closes all connections."""
+        """Do nothing. Twisted calls this at shutdown, when the server closes all connections."""
 
     # ruff: enable[N802]
 
@@ -230,7 +233,11 @@ class IoWorker:
             self.coalescer.flush()
 
     def _run(self, calls: dict[_Client, Evaluate]) -> None:
-        """Submit the script *calls*. Clients with equal rights and RESP version share a job."""
+        """
+        Submit the EVALSHA requests in *calls*.
+
+        The scripts of clients that have the same rights and RESP version are submitted as one job.
+        """
         back_end, now = self._back_end, self._reactor.seconds()
         is_usual = knows_effects(back_end.machine) and not (
             back_end.why_unavailable(now) or self._port.recorder.is_auditing
@@ -251,10 +258,10 @@ class IoWorker:
 
     def _ran(self, job: ScriptJob, clients: list[_Client], outcome: Outcome) -> None:
         """
-        Reply to the *clients* of *job*, which has ended with *outcome*.
+        Reply to the *clients* whose scripts were batched in *job*, which has ended with *outcome*.
 
-        If the job has certainly had no effect, give each client back to its connection, which
-        submits the script again.
+        If the job has certainly had no effect, send no replies. Give the sockets back instead, so
+        that each ClientConnection submits its client's script again.
         """
         replies = job.replies or [error_of(outcome) or b""] * len(clients)
         found = {one: reply for one, reply in zip(clients, replies, strict=True) if one.job is job}
@@ -279,10 +286,10 @@ class IoWorker:
 
     def _leave_job(self, job: ScriptJob) -> None:
         """
-        Try to drop *job*, because one of its clients has left.
+        Try to cancel *job*, a batch of scripts, because one of its clients no longer waits for it.
 
-        That is possible only if the job has reached no server yet. Its other clients then go back
-        to their connections, which submit their scripts again.
+        That is possible only if the job has reached no server yet. If it is cancelled, give back
+        the sockets of its other clients, so that each ClientConnection resubmits its own script.
         """
         others = [client for client in self.waiting if client.job is job]
         if self._back_end.scripts.leave(job, has_other_clients=bool(others)):
@@ -308,7 +315,11 @@ class IoWorker:
         results: Iterable[Result | resp.Reply],
         kind: type[Outcome],
     ) -> None:
-        """Send each client in *commands* its result or encoded reply, if it still waits."""
+        """
+        Reply to each client in *commands* that is still waiting.
+
+        *results* has one item per client: either a result to encode, or an already encoded reply.
+        """
         served, began = [], 0.0
         for (client, command), result in zip(commands.items(), results):  # noqa: B905
             if client not in self.waiting:
@@ -358,7 +369,7 @@ class IoWorker:
         try:
             sent = client.socket.send(reply)
         except OSError:
-            sent = 0  # Its connection will meet the same error, and handle it.
+            sent = 0  # The ClientConnection will retry the write, and handle the error.
         if client.is_leaving or sent < len(reply):
             self._give_back(client, unsent=reply[sent:])
 
@@ -402,8 +413,10 @@ def _read_alone(received: bytes) -> list[bytes] | None:
     """
     Return the arguments if *received* is exactly one complete request, otherwise None.
 
-    The last argument may be long or binary, so it is not searched for line endings. If an earlier
-    one contains a line ending, the comparison fails, and the connection's full parser takes over.
+    The request is split at line endings, except within its last argument, which may be long or
+    binary. As a check, the arguments are then encoded again and compared with *received*. That
+    check fails if any other argument contains a line ending, so such a request is left to the
+    ClientConnection's full parser.
     """
     arguments = received[:-2].split(b"\r\n", _SPLITS.get(received[1:3], -1))[2::2]
     return arguments if arguments and _pack(tuple(arguments)) == received else None

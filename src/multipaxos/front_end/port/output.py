@@ -41,8 +41,8 @@ class Output:
         """Cancels the scheduled encoding of the long reply; None if none is scheduled."""
         self._last_bytes = 0
         """
-        The size of the last write, plus that of all earlier writes since the transport's buffer
-        became full.
+        How many bytes were written since the transport's buffer became full, including the write
+        that filled it. While the buffer is not full, this is the size of the last write.
         """
 
     @property
@@ -105,8 +105,8 @@ class Output:
         together, size = list[bytes](), 0
         for piece in self._rest:
             together += (piece,) if piece else ()
-            # Take one piece more than needed. If a long value was the last piece, the loop then
-            # reaches the end of the reply, and the value's memory is freed at once.
+            # Stop one piece late. If the piece that reached the size limit was the last one, the
+            # loop can then finish the reply now, which frees the memory of a long value at once.
             was_enough, size = size >= resp.PIECE_CHARACTERS, size + len(piece)
             if not piece or was_enough:
                 break

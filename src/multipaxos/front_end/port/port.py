@@ -23,13 +23,17 @@ class ClientPort(PortContext, Factory):
     def __init__(
         self, back_end: BackEnd, open_session: Callable[[ClientConnection], Session], **shared: Any
     ) -> None:
-        """Call *open_session* for each connection. See :class:`PortContext` for the rest."""
+        """
+        Create the port. *open_session* is called to create a session for each new connection.
+
+        The other arguments are passed on to :class:`PortContext`.
+        """
         super().__init__(back_end, **shared)
         self._open_session = open_session
 
     @override
     def buildProtocol(self, addr: IAddress | None) -> Protocol:
-        """Return a new connection; above the limit, one that only reports an error."""
+        """Return a new connection. If there are too many clients, it will only send an error."""
         if len(self.connections) >= self.rules.connections_max:
             self.statistics.connections_refused += 1
             return OneTooMany()
@@ -37,10 +41,10 @@ class ClientPort(PortContext, Factory):
 
     def fail_pending(self, reason: str) -> None:
         """
-        Answer the waiting requests with an error, because no majority can be reached.
+        Send all waiting clients an error, because a majority of the servers cannot be reached.
 
-        The exception is a request whose id was chosen by the client. It needs no error, because
-        that client can safely retry it at another server whenever it likes.
+        A client that has attached its own unique id to its request gets no error, and keeps
+        waiting. The id lets that client safely retry the request at another server at any time.
         """
         for connection in tuple(self.connections):
             connection.dispatcher.fail(reason)
@@ -59,7 +63,7 @@ class ClientPort(PortContext, Factory):
             connection.close()
 
     def dismiss_revoked(self) -> None:
-        """End the connections whose users have lost their password or a right."""
+        """End each connection whose password or rights have been revoked since it logged in."""
         self.dismiss([each for each in self.connections if each.intake.caller.is_revoked])
 
     def finish(self) -> None:
@@ -76,7 +80,7 @@ class ClientPort(PortContext, Factory):
 
 
 class OneTooMany(Protocol):
-    """A connection above the limit: it gets an error and is closed."""
+    """A connection that exceeds the maximum number of clients. It gets an error and is closed."""
 
     @override
     def connectionMade(self) -> None:

@@ -1,9 +1,9 @@
 """
 Submits a connection's requests to the back end, one at a time, so that replies stay in order.
 
-The *back end* is the server or proxy that takes requests to the cluster. A request's *outcome* is
-its result, or says that it was refused or that its fate is unknown. A *job* is a request that runs
-scripts.
+The *back end* is the server or proxy that takes requests to the cluster. A request ends with one of
+three *outcomes*: it has a result, it was refused, or its fate is unknown. A *job* is a request that
+runs scripts.
 """
 
 from collections.abc import Callable, Generator, Sequence
@@ -34,7 +34,10 @@ T = TypeVar("T")
 ReplyTo: TypeAlias = Callable[[Outcome], resp.Reply | resp.Pieces]
 """Builds the reply to a request from its outcome."""
 OnReply: TypeAlias = Callable[[resp.Reply | resp.Pieces, Result], None]
-"""Is called with a reply, and with the result from which a long reply is being encoded."""
+"""
+A callback that sends a reply to the client. Its second argument is the result from which the reply
+is encoded, or None. That result is used to count the memory that a long reply holds.
+"""
 
 SCRIPTS: Command = ("EVALSHA",)
 """The command under which scripts are counted in the metrics."""
@@ -71,7 +74,7 @@ class Proposals:
         on_error: Callable[[Exception], None],
     ) -> None:
         """
-        Submit the requests that *intake* reads to the back end of *port*.
+        Prepare to submit one client's requests. They come from *intake*, and go to the back end.
 
         *on_reply* gets each reply. *on_error* gets any exception that is raised while an outcome is
         turned into a reply.
@@ -116,7 +119,7 @@ class Proposals:
         return pipelines.pack(commands, reads=all(map(is_read, commands)))
 
     def submit_pipeline(self, first: Propose) -> None:
-        """Submit *first* with the commands that have arrived behind it, and reply to each."""
+        """Submit the command *first* and those pipelined after it as one request. Reply to each."""
         if not (len(self.intake) or self.intake.ahead):
             proposes, self._pipeline_max = [first], PIPELINE_COMMANDS_MAX
         else:
@@ -125,11 +128,11 @@ class Proposals:
         self._submit(command, proposes, None)
 
     def submit(self, command: Command, reply_to: ReplyTo) -> None:
-        """Submit *command*, and reply with what *reply_to* makes of its outcome."""
+        """Submit *command*. When its outcome arrives, send the client ``reply_to(outcome)``."""
         self._submit(command, [Propose(None, command, None)], reply_to)
 
     def run(self, job: ScriptJob, reply_to: ReplyTo) -> None:
-        """Have the scripts of *job* run, and reply with what *reply_to* makes of its outcome."""
+        """Submit a *job* of scripts. When it has ended, send the client ``reply_to(outcome)``."""
         caller, recorder = self.intake.caller, self.port.recorder
         job.task.is_audited = recorder.is_auditing
         job.on_writes = partial(recorder.script_wrote, caller)
@@ -137,10 +140,13 @@ class Proposals:
 
     def fail(self, reason: str) -> None:
         """
-        Answer the waiting request with an error, unless the client supplied its request id.
+        Fail the waiting request, because a majority of the servers cannot be reached.
 
         For a write, the error is UNKNOWN: other servers may already have the write, and may apply
-        it once a majority is back. A read can safely be refused.
+        it once the cluster has recovered. A read can safely be refused.
+
+        If the client has attached its own id to the request, do nothing. That client can safely
+        retry at another server.
         """
         asked = self.pending
         if asked is not None and asked.proposes[0].request_id is None:
@@ -150,7 +156,7 @@ class Proposals:
             self._answer(Refused(reason=reason) if is_read else Unknown(reason=reason))
 
     def give_up(self) -> None:
-        """Stop waiting for the outcome. A request already sent to other servers may still apply."""
+        """Stop waiting. A request that was already sent to other servers may still take effect."""
         asked, self.pending = self.pending, None
         if asked is None:
             return
@@ -194,10 +200,10 @@ class Proposals:
 
     def _is_coalesced(self, asked: Asked) -> bool:
         """
-        Tell whether *asked* is submitted in one request with the commands of other clients.
+        Tell whether the request *asked* is batched with the commands of other clients.
 
-        That is done only for a single command whose client supplied no request id. A long command,
-        or a read of all keys, goes alone, because it would delay the others.
+        Only a single command is batched, and only if its client supplied no request id. A long
+        command, or one that reads all keys, is submitted alone, because it would delay the batch.
         """
         return (
             self.port.is_coalescing
@@ -246,7 +252,11 @@ class Proposals:
         return not_done(outcome, with_code=self.intake.caller.wants_codes)
 
     def _reply_after(self, counting: Generator[bytes, None, Chosen], asked: Asked) -> resp.Pieces:
-        """Run the generator *counting*, which counts PUBLISH's receivers; then yield the reply."""
+        """
+        Yield the reply to a request that has published messages, once their receivers are counted.
+
+        *counting* is the generator that counts them. It returns the outcome with the counts added.
+        """
         reply = self._reply_to(asked, (yield from counting))
         yield from [reply] if isinstance(reply, bytes) else reply
 
@@ -259,8 +269,8 @@ class Proposals:
         else:
             requests.forget(asked.request_id, self._answer)
             if asked.proposes[0].request_id is None:
-                # The front end has chosen this id, so the client cannot retry the request, and
-                # nobody needs it any more.
+                # The client did not supply this request's id, so it cannot retry the request under
+                # that id. Nobody will ask for the result, so cancel the request if possible.
                 requests.withdraw(asked.request_id)
 
 
@@ -270,8 +280,8 @@ def replies_to(proposes: Sequence[Propose], outcome: Outcome) -> resp.Reply | re
         return not_done(outcome) * len(proposes)
     _, command, encoding, _, is_packed = proposes[0]
     if encoding is None:
-        # The client has chosen this request's id. Such a request is never pipelined with others,
-        # and its reply also has its position in the replicated log.
+        # The client has attached its own id to this request, so the request was submitted alone.
+        # The reply has two parts: the request's position in the replicated log, and the result.
         result = within_bounds(command, outcome.result)
         return resp.link_and_pieces(outcome.link, result, is_packed=is_packed)
     if len(proposes) == 1:

@@ -1,4 +1,8 @@
-"""Records who did what: administrative commands in the operator's log, writes in the audit log."""
+"""
+Keeps the audit log, which records who has changed data, and logs administrative commands.
+
+Administrative commands are recorded in the ordinary log, which is meant for the operator.
+"""
 
 import json
 import os
@@ -32,14 +36,15 @@ ADMIN_COMMANDS = CLEARING | {MULTIPAXOS}
 """The replicated commands that are logged as administrative, such as FLUSHDB."""
 MAY_HOLD_ADMIN_COMMANDS = ADMIN_COMMANDS | NAMES
 """
-The first words of the requests that may hold an administrative command: the names of those
-commands, and the words that begin a pipeline or a transaction.
+A request can contain an administrative command only if it begins with one of these words. They are
+the names of the administrative commands, and the words that mark a pipeline or a transaction.
 """
 ACT_CHARACTERS = 300
 """The log shows at most this many characters of an administrative command."""
 AT_ONCE_SECONDS = 0.005
 """
-How long a request is audited without a pause. The rest is done in later turns of the event loop.
+The time limit for writing a request's audit lines in one go. Any remaining lines are written in
+later turns of the event loop.
 """
 BYTES_TOGETHER = 64 * 1024
 """Lines are appended in blocks of about this size."""
@@ -50,15 +55,19 @@ _Lines: TypeAlias = Iterator[bytes | None]
 
 class Recorder:
     """
-    Records the administrative commands and the writes of all clients, but never a value.
+    Records the administrative commands and the writes of all clients. Values are never recorded.
 
-    The audit log is opened anew for each write, so it can be rotated by renaming it.
+    The audit log is reopened whenever lines are appended, so it can be rotated by renaming it.
     """
 
     def __init__(
         self, log: Log, machine: StateMachine, uid: str, path: Path | None, clock: Scheduler
     ) -> None:
-        """Audit to the file *path*, if any; raise ConfigError if it cannot be written."""
+        """
+        Create a recorder. *path* is the audit log's file, or None to keep no audit log.
+
+        Raise ConfigError if that file cannot be written.
+        """
         self.is_auditing = path is not None
         self.log, self._machine, self._uid, self._path = log, machine, uid, path
         self._clock = clock
@@ -66,8 +75,8 @@ class Recorder:
         """How many lines were lost since the audit log could last be written."""
         self.behind: dict[int, deque[Steps[None]]] = {}
         """
-        The unfinished auditing of each connection, by the connection's number. Each item is a
-        generator that writes lines. The connection's replies wait until all are done.
+        Maps a connection's number to the generators that have yet to write its audit lines. The
+        connection's replies are held back until all of those generators have finished.
         """
         try:
             self._append(bytearray())
@@ -89,20 +98,29 @@ class Recorder:
                 self.act(caller, words)
 
     def ended(self, caller: ConnectionState, request: Command, outcome: Outcome) -> None:
-        """Audit the writes in *request*. A long audit continues in later turns of the loop."""
+        """
+        Add the writes in *request* to the audit log.
+
+        If that takes long, it is continued in later turns of the event loop.
+        """
         self.in_turn(caller, self._write(self._lines_of(caller, request, outcome)))
 
     def ended_together(
         self, requests: Iterable[tuple[ConnectionState, Command]], outcome: Outcome
     ) -> None:
-        """Audit several short *requests* with one *outcome*, without any pause."""
+        """Add short *requests* that share the same *outcome* to the audit log, all in one go."""
         lines = (line for one in requests for line in self._lines_of(*one, outcome))
         deque(self._write(lines), maxlen=0)
 
     def script_wrote(
         self, caller: ConnectionState, writes: Sequence[Command], outcome: Outcome
     ) -> None:
-        """Log and audit a script's *writes*. Each has a command's name and keys, but no value."""
+        """
+        Record the commands with which a script has changed data.
+
+        Each item of *writes* has a command's name and keys, but no value. All of them go to the
+        audit log, if there is one. Administrative commands also go to the ordinary log.
+        """
         self.acts_in(caller, writes)
         if self.is_auditing:
             self.in_turn(caller, self._write(self._lines(caller, writes, outcome)))
@@ -127,7 +145,11 @@ class Recorder:
                 return
 
     def after_lines(self, caller: ConnectionState, reply: resp.Reply | resp.Pieces) -> resp.Pieces:
-        """Finish the auditing for *caller*, yielding empty bytes as pauses; then yield *reply*."""
+        """
+        Write the outstanding audit lines of *caller*, and then yield *reply*.
+
+        Until those lines are written, yield ``b""`` wherever the work may be paused.
+        """
         yield from (b"" for _ in self._catch_up(caller.number))
         yield from [reply] if isinstance(reply, bytes) else reply
 
@@ -138,9 +160,9 @@ class Recorder:
 
     def _catch_up(self, number: int) -> Steps[None]:
         """
-        Do the unfinished auditing of the connection *number*, yielding after each step.
+        Write the outstanding audit lines of one connection, yielding wherever the work may pause.
 
-        Several of these generators may run for the same connection at once.
+        *number* identifies the connection. Several calls may be in progress for the same one.
         """
         while left := self.behind.get(number):
             try:

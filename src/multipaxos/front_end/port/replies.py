@@ -30,7 +30,11 @@ The placeholder for the master's address in ROLE, if the server is a replica tha
 def reply_at_once(
     question: Question, port: PortContext, caller: ConnectionState
 ) -> resp.Reply | resp.Pieces:
-    """Return the reply to *question*, asked at *port*, in the encoding of *caller*."""
+    """
+    Return the reply to *question*, a command that the server or proxy answers by itself.
+
+    The reply is encoded in the RESP version that the client's connection (*caller*) uses.
+    """
     if isinstance(question, bytes):
         return question
     is_act = isinstance(question, Ask) and question.name in ADMIN_QUESTIONS
@@ -42,7 +46,9 @@ def reply_at_once(
         return resp.error(str(error))
     except Exception as error:
         if is_act:
-            raise  # The command may be half done, so the connection must report an unknown outcome.
+            # The command may be half done, and an ordinary error reply would hide that. Re-raise,
+            # so that the connection tells the client that the outcome is unknown.
+            raise
         return resp.error(contain(error).text)
 
 

@@ -15,25 +15,29 @@ from multipaxos.thresholds import TURN_SECONDS
 
 class Turns:
     """
-    Postpones connections once clients have used up their time.
+    Postpones the serving of connections once the clients have used up their allowance of time.
 
-    Newly arrived requests get one allowance of time, and postponed ones get another, so that
-    neither kind starves. The allowance is not renewed in every turn, but only once it is used up
-    and a connection was postponed. So a server with little to do needs no timer for it.
+    Newly arrived requests share one allowance, and postponed requests share another, so that
+    neither kind starves. The allowance for new requests is not renewed in every turn of the event
+    loop, but only after it is used up and a connection has been postponed. This way, a server with
+    little to do needs no timer to renew it.
     """
 
     def __init__(self, clock: Scheduler) -> None:
         """Schedule the postponed connections on *clock*."""
         self.seconds_left = TURN_SECONDS
-        """What is left of the allowance. Each connection subtracts the time that it has taken."""
+        """
+        How many more seconds may be spent on clients before their connections are postponed. Each
+        connection subtracts the time that it has taken.
+        """
         self._clock = clock
         self._waiting: OrderedDict[Callable[[], None], None] = OrderedDict()
         """The calls that serve the postponed connections, oldest first."""
         self._is_planned = False
-        """Whether the next turn for those connections is scheduled."""
+        """Whether a call that serves the postponed connections is already scheduled."""
 
     def put_off(self, serve: Callable[[], None]) -> None:
-        """Call *serve* in a later turn, once."""
+        """Queue *serve* for a later turn of the event loop, unless it is queued already."""
         self._waiting[serve] = None
         self._plan()
 

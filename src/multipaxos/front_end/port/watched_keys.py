@@ -5,9 +5,10 @@ WATCH notes the number of the newest *link*, which is an entry of the replicated
 transaction runs only if no later link has written a watched key: see
 :mod:`multipaxos.chain.watches`.
 
-Before version 8 of the state machine, the server that proposes a transaction may be unable to check
-for writes. The transaction then compares the values of its keys instead, and only the server that
-got the WATCH checks for writes, up to the moment of EXEC.
+Normally, this is checked by the server that proposes the transaction for the log. Before version 8
+of the state machine, that server may be unable to do so. The transaction then checks that the
+watched keys still have the same values. In addition, the server that received the WATCH checks for
+writes, but it sees only those made before EXEC.
 """
 
 from collections.abc import Sequence
@@ -24,7 +25,12 @@ from multipaxos.machines.state_machine import Command, Failure, Result, StateMac
 
 
 def watch_keys(proposals: Proposals, action: WatchKeys) -> None:
-    """Serve WATCH: read each newly watched key, and keep that read's link and result for EXEC."""
+    """
+    Serve WATCH by reading the keys that the client does not watch yet.
+
+    The result of the read and its position in the replicated log are saved, so that EXEC can tell
+    whether the keys have changed since.
+    """
     caller, back_end = proposals.intake.caller, proposals.port.back_end
     names = [name for name in dict.fromkeys(action.keys) if name not in caller.watched]
     keys = [split_name(name)[1] for name in names]
@@ -41,7 +47,8 @@ def watch_keys(proposals: Proposals, action: WatchKeys) -> None:
             proposals.intake.put_back([action])
             return b""
         conditions = _conditions_of(read, outcome.result)
-        # The transaction will hold each key twice: in the list of watched keys, and in a condition.
+        # Count each key twice towards the transaction's size limit, because the transaction will
+        # hold it twice: in the list of watched keys, and in a condition.
         size = size_in_transaction(read) + sum(map(size_in_transaction, conditions))
         proposals.intake.become(
             caller._replace(
@@ -73,7 +80,12 @@ def _conditions_of(read: Command, result: Result) -> Sequence[Command]:
 
 
 def with_watch(caller: ConnectionState, link: int, machine: StateMachine) -> ConnectionState:
-    """Return *caller* with the condition that no watched key is written after *link*."""
+    """
+    Return the connection state *caller*, with one more condition on its transaction.
+
+    The condition is that no watched key is written after the log entry numbered *link*. If the
+    version of *machine* is too old to check this, *caller* is returned unchanged.
+    """
     if not pipelines.knows_watches(machine):
         return caller
     unwritten = pipelines.expect_unwritten(link, sorted(caller.watched))

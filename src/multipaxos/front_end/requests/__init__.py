@@ -1,1 +1,1 @@
-"""Turns the commands, blocking pops and scripts of many clients into requests to a back end."""
+"""Turns clients' commands, blocking pops and scripts into requests for a server or a proxy."""

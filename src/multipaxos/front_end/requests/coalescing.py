@@ -37,14 +37,15 @@ class Coalescer(Generic[Caller]):
         tell: Callable[[dict[Caller, Command], Outcome], None],
     ) -> None:
         """
-        Coalesce commands for *machine*.
+        Prepare to coalesce commands for the state machine *machine*.
 
-        When a request ends, *tell* is called with the commands in it, by caller, and its outcome.
+        When a request ends, the callback *tell* gets two arguments: a dict that maps each caller to
+        its command in that request, and the outcome of the request.
         """
         self._requests, self._clock, self._tell = requests, clock, tell
         self._reads_by_name = {name for name in machine.forms if machine.is_read((name,))}
         self._writes: dict[Caller, Command] = {}
-        """The writes that wait to be submitted, by their callers."""
+        """Maps each caller to its write command that has not been submitted yet."""
         self._reads: dict[Caller, Command] = {}
         """
         The reads that wait to be submitted. They never share a request with writes, because the
@@ -82,7 +83,7 @@ class Coalescer(Generic[Caller]):
         self.flush()
 
     def flush(self) -> None:
-        """Submit the waiting commands, as far as the back end is ready for them."""
+        """Submit the waiting commands for as long as the server or proxy is ready for more."""
         requests, until = self._requests, self._clock.seconds() + TURN_SECONDS
         for waiting in (self._writes, self._reads, self._alone):
             while waiting and requests.is_ready(for_reads=waiting is self._reads):
@@ -94,17 +95,17 @@ class Coalescer(Generic[Caller]):
 
     def leave(self, caller: Caller) -> Command | None:
         """
-        Remove a *caller* that has given up, and return its command; None if it has none here.
+        Remove a *caller* that has given up, and return its command, or None if it has none here.
 
-        A submitted request is withdrawn once all its callers have left. While other callers remain,
-        the request is dropped only if it has not reached any server yet, and their commands are
-        then submitted again.
+        If the command is already part of a submitted request, and no other caller waits for that
+        request, the request is withdrawn. If other callers do wait, it is cancelled only if it has
+        not reached any server yet. In that case, the other callers' commands are submitted again.
         """
         for request_id, (commands, gone) in self._under_way.items():
             if caller in commands and caller not in gone:
                 gone.add(caller)
                 if len(gone) == len(commands):
-                    # The request's client id does not return to the pool, because the request may
+                    # Do not release the request id for reuse, because the withdrawn request may
                     # still be applied.
                     del self._under_way[request_id]
                     self._requests.withdraw(request_id)
@@ -165,7 +166,11 @@ class Coalescer(Generic[Caller]):
 
 
 def _take_pipeline(waiting: dict[Caller, Command]) -> dict[Caller, Command]:
-    """Remove and return the oldest commands that fit into a pipeline, or one long command."""
+    """
+    Remove and return as many of the oldest commands as fit into one pipeline.
+
+    If the oldest command is itself too long for a pipeline, it is returned alone.
+    """
     if (
         len(waiting) <= PIPELINE_COMMANDS_MAX
         and sum(map(len, chain.from_iterable(waiting.values()))) <= PIPELINE_CHARACTERS_MAX
@@ -189,7 +194,8 @@ def results_of(outcome: Chosen, count: int) -> Sequence[Result]:
     results = outcome.result
     if count > 1 and isinstance(results, tuple) and len(results) == count:
         return results
-    # There is only one command; or one error, such as a lost result, applies to all of them.
+    # Either there is only one command, or the whole pipeline has failed with one error (for
+    # example, its result was lost). In both cases, every command gets the same result.
     return (results,) * count
 
 

@@ -20,14 +20,16 @@ class RequestIDPool:
     """
     Hands out request ids, each of which is a client id and a sequence number.
 
-    To recognize retries, the servers remember only the last request of each client id. So one
-    client id can have only one request under way. They also remember only a limited number of
-    client ids, so a new client id for each request would push out the ids of other clients. So the
-    pool uses its client ids again, with higher sequence numbers.
+    To recognize retries, the servers remember the last request of each client id. Therefore, one
+    client id can have only one request under way, and concurrent requests need different ones.
+
+    The servers remember only a limited number of client ids, so a new client id for each request
+    would push out the ids of other clients. To avoid that, the pool reuses its client ids, with
+    higher sequence numbers.
     """
 
     def __init__(self, new_client: Callable[[], str]) -> None:
-        """Call *new_client* to get a further client id whenever all are in use."""
+        """Start an empty pool, which calls *new_client* whenever it needs another client id."""
         self._new_client = new_client
         self._free: list[RequestID] = []
         """The last request id of each client id that has no request under way."""

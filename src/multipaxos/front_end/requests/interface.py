@@ -39,16 +39,21 @@ class Requests(Protocol):
         on_overdue: OnOutcome | None = None,
     ) -> None:
         """
-        Have *command* applied once, and call *on_outcome* with its outcome, perhaps at once.
+        Have *command* applied exactly once, and call *on_outcome* with its outcome.
 
-        *since* is the number of the first log entry that could hold an earlier attempt with the
-        same id. *is_divisible* says that the request is a pipeline whose commands the caller can
-        also submit separately, so it may be refused as a whole: see :func:`must_divide`. The
-        request is sent in the next turn of the event loop. If *will_flush* is true, the caller must
-        call :meth:`flush` to send it.
+        *on_outcome* may be called before this method returns.
 
-        A proxy gives up on a request after its timeout. But if *on_overdue* is given, the proxy
-        calls that function at the timeout, and goes on waiting for the real outcome.
+        Normally, the request is sent in the next turn of the event loop. But if *will_flush* is
+        true, the caller must send it by calling :meth:`flush`.
+
+        *since* is the number of the first entry of the replicated log that could hold an earlier
+        attempt with the same request id.
+
+        *is_divisible* says that the request is a pipeline whose commands the caller could also
+        submit one by one. Such a pipeline may be refused as a whole: see :func:`must_divide`.
+
+        A proxy normally gives up on a request that times out. But if *on_overdue* is given, the
+        proxy calls that function at the timeout, and goes on waiting for the real outcome.
         """
 
     def flush(self) -> None:

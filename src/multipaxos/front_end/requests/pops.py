@@ -1,10 +1,11 @@
 """
 Submits the pops of blocked clients, and ensures that no element is lost if a client leaves.
 
-A pop has one request id, so it is applied once, however often it is sent. When its client leaves,
-other servers may already hold copies of it. So an empty request is submitted under the same id. The
-servers apply whichever of the two reaches the replicated log first, and answer with its result. If
-that was the pop, its element is pushed back, unless the command has moved it to another list.
+A pop keeps its request id however often it is sent, so it is applied only once. When a client
+leaves, its pop cannot simply be dropped, because other servers may already hold copies of the pop.
+Instead, a no-op is submitted under the same request id. The servers apply either the pop or the
+no-op, whichever reaches the replicated log first, and the result shows which it was. If the pop was
+applied, the popped element is pushed back, unless the command has moved it to another list.
 """
 
 from collections.abc import Callable
@@ -23,7 +24,10 @@ from multipaxos.machines.pipelines import READS
 from multipaxos.machines.state_machine import Command, Failure
 
 RETRY_SECONDS = 1.0
-"""The pause before another attempt to put an element back, if the cluster is busy or full."""
+"""
+How long to wait before trying again to push a popped element back, when the cluster was too busy or
+too full to accept it.
+"""
 
 _READING = frozenset({READS, *(name for name, declared in COMMANDS.items() if declared.reads)})
 """
@@ -46,7 +50,7 @@ class Pop:
     No earlier entry can hold the pop.
     """
     on_outcome: OnOutcome | None
-    """Is called with the outcome; None once the client has left."""
+    """The callback for the pop's outcome. This field is set to None when the client leaves."""
     is_answered: bool = False
 
 
@@ -59,17 +63,17 @@ class Waiter:
     """The keys that the command is blocked on, and its timeout."""
     on_outcome: Callable[[Outcome | None], None]
     """
-    Is called when the wait ends, with the outcome, or with None if the time is up and nothing was
-    found.
+    The callback for the end of the wait. Its argument is the command's outcome, or None if the wait
+    has timed out without finding an element.
     """
     record: Callable[[], OnOutcome]
     """Is called when a pop begins. It returns the function that records the pop's outcome."""
     give_turn: Callable[[OnOutcome], None] | None = None
     """
-    Set only if the client is connected through a proxy, which submits the pops itself.
+    A function that tells the client's proxy to try a pop. It is set only if the client is connected
+    through a proxy, because a proxy submits its clients' pops itself.
 
-    Calling this function tells the proxy to try a pop. The argument is a function that is called if
-    that pop finds nothing.
+    Its argument is a callback, which is called if the pop finds nothing.
     """
     pop: Pop | None = None
     """The pop that is under way, if any."""
@@ -84,17 +88,30 @@ class Waiter:
 
 
 class Pops:
-    """Submits the pops for all blocked clients of one server, or of one login at a proxy."""
+    """
+    Submits the pops of blocked clients.
+
+    A server has one instance for all its clients. A proxy has one for each set of credentials with
+    which its clients have logged in.
+    """
 
     def __init__(
         self, requests: Requests, clock: Scheduler, log: Log, link: Callable[[], int]
     ) -> None:
-        """Submit to *requests*. *link* returns the number of the log entry in progress."""
+        """
+        Prepare to submit pops through the interface *requests*.
+
+        The function *link* returns the number of the log entry that the servers are working on.
+        """
         self._requests, self._clock, self._log, self._link = requests, clock, log, link
         self._ids = RequestIDPool(partial(client_id, "pop"))
 
     def submit(self, command: Command, record: OnOutcome, on_outcome: OnOutcome) -> Pop:
-        """Submit the pop *command*. *record* gets its outcome even if the client has left."""
+        """
+        Submit *command*, which is a pop, and pass its outcome to two callbacks.
+
+        The callback *record* is always called, and *on_outcome* only if the client has not left.
+        """
         pop = Pop(self._ids.take(), command, self._link(), on_outcome)
 
         def answered(outcome: Outcome) -> None:
@@ -114,10 +131,10 @@ class Pops:
             self._requests.revoke(pop.request_id, pop.since)
 
     def _propose(self, pop: Pop, on_outcome: OnOutcome) -> None:
-        """Submit *pop*. *on_outcome* gets its real outcome, even after a proxy's timeout."""
+        """Submit *pop*. Its outcome goes to *on_outcome*, even if it comes after a timeout."""
 
         def overdue(unknown: Outcome) -> None:
-            """Tell the client that the outcome is unknown, and go on as if it had left."""
+            """Handle a timeout: withdraw the pop, and tell the client its outcome is unknown."""
             if (tell := pop.on_outcome) is not None:
                 self.withdraw(pop)
                 tell(unknown)

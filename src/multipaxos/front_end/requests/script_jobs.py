@@ -1,5 +1,5 @@
 """
-A client's scripts while they wait for their outcome, and how several clients share a request.
+Holds clients' scripts until their outcome is known, and combines several into one request.
 
 A *task* is what is sent to the server: a list of *steps*, which are scripts and commands that run
 atomically. A *job* is one client's task together with its callbacks and, later, its replies.
@@ -15,9 +15,9 @@ from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import TOO_LARGE
 
 STEPS_TOGETHER = 128
-"""The most scripts and commands that the jobs in one request may have together."""
+"""The limit on the total number of scripts and commands when several jobs share one request."""
 BYTES_TOGETHER = 32 * 1024
-"""The most bytes that the jobs in one request may have together."""
+"""The limit on the total size, in bytes, when several jobs share one request."""
 
 
 @dataclass(slots=True, eq=False)
@@ -28,13 +28,17 @@ class ScriptJob:
     size: int = 0
     """About how many bytes the task has."""
     sources: dict[str, bytes] = field(default_factory=dict)
-    """The sources of its scripts by digest, in case the server that runs them lacks one."""
+    """
+    Maps the SHA1 digest of each of the job's scripts to its source code. The source is needed if
+    the server that runs the job does not have the script.
+    """
     on_outcome: Callable[[Outcome], None] | None = None
     """
-    Is called with the outcome; None once nobody waits for it.
+    The callback for the job's outcome. This field is set to None once nobody waits for the job.
 
-    The replies are in the field ``replies``, not in the outcome. If the cluster has applied the
-    request, the outcome's result is None, or a Failure that says why there are no replies.
+    The outcome does not contain the replies; they are in the field ``replies``. If the cluster has
+    applied the request, the outcome's result is either None or a Failure that says why there are no
+    replies.
     """
     replies: list[bytes] | None = None
     """The reply to each step, once the job has run. It stays None if a watched key was written."""

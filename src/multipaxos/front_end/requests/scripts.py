@@ -36,13 +36,13 @@ from multipaxos.thresholds import is_long
 
 TOPIC = "multipaxos:script"
 """
-The topic of the notes that carry the source of a script to all servers. A note is a replicated
-request that changes nothing: see :mod:`~multipaxos.front_end.commands.notes`.
+The label of the requests that carry the source of a script to all servers. These requests are
+*notes*, which are replicated but change no data: see :mod:`~multipaxos.front_end.commands.notes`.
 """
 UNDER_WAY_MAX = 128
 """
-The most requests with scripts that may be under way at once. Each takes a place in the master's
-queue.
+The maximum number of script requests that may be under way at once. A limit is needed because each
+request takes a place in the master's queue.
 """
 _NO_SOURCE = Stop.SOURCE.report().words()
 
@@ -56,14 +56,14 @@ class ScriptRequests(ABC):
     """Submits scripts. The jobs that arrive in one turn of the event loop share a request."""
 
     def __init__(self, requests: Requests, clock: Scheduler, cache: SourceCache) -> None:
-        """Submit to *requests*, with the scripts in *cache*."""
+        """Submit jobs through the interface *requests*; look up script sources in *cache*."""
         self.cache = cache
         self._requests, self._clock, self._slices = requests, clock, Slices(clock)
         self._waiting: deque[ScriptJob] = deque()
         self._under_way = 0
-        """How many requests have no outcome yet, including those that a thread is packing."""
+        """How many requests have no outcome yet, including long ones still being serialized."""
         self._submitted: dict[RequestID, list[ScriptJob]] = {}
-        """The jobs in each request that the back end has."""
+        """Maps the id of each submitted request to its jobs, until the outcome arrives."""
         self._is_planned = False
         self._ids = RequestIDPool(partial(client_id, "script"))
 
@@ -78,10 +78,11 @@ class ScriptRequests(ABC):
 
     def leave(self, job: ScriptJob, *, has_other_clients: bool = False) -> bool:
         """
-        Drop *job*, which a client has given up, provided that it has reached no server yet.
+        Drop *job* because a client has given up on it, and return whether it was dropped.
 
-        Return whether it was dropped. If not, its writes may still be applied, and its outcome is
-        passed on only if *has_other_clients* is true.
+        A job that has reached a server cannot be dropped, so its writes may still be applied. Its
+        outcome is then ignored, unless *has_other_clients* says that other clients share the job
+        and still wait for it.
         """
         request_id = next((key for key, jobs in self._submitted.items() if job in jobs), None)
         if request_id is not None:
@@ -95,8 +96,9 @@ class ScriptRequests(ABC):
             del self._submitted[request_id]
             self._under_way -= 1
             for other in others:
-                # Each remaining job is submitted again by itself. If it shared a request again,
-                # every further client that left would restart the job's timeout.
+                # Submit each remaining job again, in a request of its own. In a shared request, the
+                # job would be submitted again whenever another client left, and its timeout would
+                # start over each time.
                 other.is_alone = True
             self._waiting.extendleft(reversed(others))
             self._plan()
@@ -108,14 +110,18 @@ class ScriptRequests(ABC):
         """Fetch the scripts that *job* lacks, if any; then :meth:`queue` it, or fail it."""
 
     def take_fetched_sources(self, job: ScriptJob) -> None:
-        """Give *job* the sources that are now cached. Its other scripts will get NOSCRIPT."""
+        """
+        Add the script sources that are now in the cache to *job*.
+
+        Any script whose source is still missing is marked, so that it fails with NOSCRIPT.
+        """
         job.sources = self.cache.sources_of(job.task) | job.sources
         for step in job.task.steps:
             if not (isinstance(step, Apply) or step.digest in job.sources):
                 step.digest = UNKNOWN_DIGEST
 
     def queue(self, job: ScriptJob) -> None:
-        """Submit *job* in the event loop's next turn, together with the others of this turn."""
+        """Submit *job* in the event loop's next turn, together with the other queued jobs."""
         self._waiting.append(job)
         self._plan()
 
@@ -160,8 +166,8 @@ class ScriptRequests(ABC):
         is_cut_off = isinstance(outcome, Refused) and outcome.reason in REASONS
         if result == _NO_SOURCE:
             for job in jobs:
-                # The server that was to run the scripts lacks the source of one, and has done
-                # nothing. So submit them again, this time with their sources.
+                # The server has run nothing, because it lacks the source of a script. Submit the
+                # jobs again, this time with the sources of their scripts.
                 job.task.sources = job.sources
             self._waiting.extendleft(reversed(jobs))
         elif len(jobs) == 1 or is_cut_off or ScriptJob.may_have_run(outcome):

@@ -48,7 +48,7 @@ class VirtualTime:
         self.now = 0.0
         self.steps = 0
         self.steps_max = math.inf
-        """The step limit, beyond which TooManyStepsError is raised."""
+        """How many scheduled actions may run in total. One more raises TooManyStepsError."""
         # A heap of the scheduled calls, ordered by time and then by the order of scheduling.
         self._planned: list[tuple[float, int, Planned]] = []
         self._numbers = itertools.count()
@@ -58,7 +58,7 @@ class VirtualTime:
         return self.plan(at, Planned(operator.call, action))
 
     def plan(self, at: float, planned: Planned) -> Planned:
-        """Schedule the call *planned* for the true time *at*, or for now if *at* has passed."""
+        """Schedule a call for the true time *at*, or for now if that time has passed."""
         now = self.now
         heappush(self._planned, (now if at < now else at, next(self._numbers), planned))  # noqa: FURB136 - max() is slow
         return planned
@@ -147,10 +147,11 @@ class Gate:
 
 class SimulatedClock:
     """
-    One server's clock: it runs at its own *rate*, from its own origin, and never jumps.
+    One server's clock: it has its own starting value, runs at its own *rate*, and never jumps.
 
-    With a rate of 1.01 it shows 101 seconds after 100 true ones; only :meth:`set_rate` may change
-    that. Its timers fire through *gate*, so they wait while the server is paused.
+    With a rate of 1.01, it advances by 101 seconds in 100 seconds of true time. Change the rate
+    only through :meth:`set_rate`. The clock's timers fire through *gate*, which holds them back
+    while the server is paused.
     """
 
     def __init__(
@@ -169,8 +170,8 @@ class SimulatedClock:
         self._stalls: list[tuple[int, Action]] = []
         self.in_event = False
         """
-        Whether the server is handling an event. Only clock readings during an event count for
-        :meth:`stall_at_reading`.
+        Whether the server is handling an event. :meth:`stall_at_reading` counts the server's reads
+        of this clock only while this is true.
         """
 
     def set_rate(self, rate: float) -> None:
@@ -263,6 +264,6 @@ class SimulatedClock:
 
 
 def draw_rates(seed: int, uids: Sequence[PeerID], error: float) -> dict[PeerID, float]:
-    """Return how fast each server's clock runs, within *error* of true time."""
+    """Return a random speed for each server's clock, 1 +/- *error*; empty if *error* is zero."""
     rng = Random(f"{seed}/rates")
     return {uid: 1.0 + rng.uniform(-error, error) for uid in uids} if error else {}

@@ -33,10 +33,11 @@ class SimulatedCluster(Processes):
     """
     Servers, network, disks and clocks, with fault injection and invariant checks.
 
-    By default the servers start with empty disks and found a chain. With *founded*, link 0 is
-    already on their disks. The same arguments and calls give the same run. This class adds what a
-    script or a schedule does: it makes requests, lets time pass, and injects faults into disks,
-    clocks and the network.
+    By default the servers start with empty disks and create a new chain. If *founded* is true, link
+    0 is already on their disks. The same arguments and calls give the same run.
+
+    This class adds the methods that drive a run: they make requests, let time pass, and inject
+    faults into disks, clocks and the network.
     """
 
     # -- clients -----------------------------------------------------------------------------------
@@ -51,7 +52,7 @@ class SimulatedCluster(Processes):
         since: int = 0,
         on_return: Callable[[], None] = lambda: None,
     ) -> ClientCall:
-        """Have a client (by default a new one) ask *uid* for *command*; return its call."""
+        """Send *command* to server *uid* from a client (by default a new one); return the call."""
         name = client or f"client-{len(self.calls) + 1}"
         call = self.open_call(name, sequence, command, since=since, on_return=on_return)
         self.retry(call, uid)
@@ -177,9 +178,10 @@ class SimulatedCluster(Processes):
         self, uid: PeerID, cut: Cut, *, amount: float = 0.5, power: bool = False
     ) -> None:
         """
-        Make the process of *uid* die at the point *cut* of its next save.
+        Make server *uid* crash at its next save; *cut* says whether before, during or after it.
 
-        *amount* says how far the save gets, from 0 to 1. With *power*, the power fails too.
+        *amount* says how far the save gets, from 0 to 1. If *power* is true, the machine also loses
+        power.
         """
         server = self.servers[uid]
         server.disk.cut, server.disk.amount = cut, amount
@@ -220,7 +222,7 @@ class SimulatedCluster(Processes):
         server.clock.stall_at_reading(count, lambda: self._stall(server, seconds))
 
     def cancel_stalls(self, uid: PeerID) -> None:
-        """Cancel the stalls of *uid* that have not begun."""
+        """Cancel the pauses that are set up for the next save or clock readings of server *uid*."""
         self.servers[uid].disk.stall = None
         self.servers[uid].clock.cancel_stalls()
 
@@ -248,7 +250,11 @@ class SimulatedCluster(Processes):
             server.gate.run(partial(server.driver.run, go_on_alone))
 
     def restore(self, uid: PeerID, state: DurableState) -> None:
-        """Give *uid* a backup of *state* to found a new chain with. All disks must be empty."""
+        """
+        Give server *uid* a backup of *state*, from which it will start a new chain.
+
+        The disks of all servers must be empty.
+        """
         snapshot, first = (
             state.snapshot,
             first_link_after(state.instance, self._wall_microseconds()),

@@ -1,4 +1,4 @@
-"""The core of shrinking: leave out ever smaller chunks of a sequence (delta debugging)."""
+"""Delta debugging: shortens a failing test's input by leaving out ever smaller chunks of it."""
 
 from collections.abc import Callable
 from typing import TypeVar

@@ -1,4 +1,4 @@
-"""A manual network, in which a script or a person delivers each message by name."""
+"""A manual network, in which a script or a person chooses which message is delivered next."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -13,7 +13,7 @@ class NoSuchMessageError(Exception):
 
 
 def way_of(envelope: Envelope) -> str:
-    """Return *envelope* as a script names it: ``A->B Prepare``."""
+    """Return the sender, receiver and message type of *envelope*, such as ``A->B Prepare``."""
     return f"{envelope.sender}->{envelope.receiver} {type(envelope.message).__name__}"
 
 
@@ -46,7 +46,7 @@ class ManualNetwork:
         )
 
     def find_number(self, number: int) -> Envelope:
-        """Return the message with this *number*, wherever it is."""
+        """Return the undelivered message numbered *number*, whether held or still travelling."""
         for envelope in self.on_their_way():
             if self.number(envelope) == number:
                 return envelope

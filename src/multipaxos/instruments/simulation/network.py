@@ -45,7 +45,7 @@ class DelayLaw(StrEnum):
     UNIFORM = "uniform"
     """Uniform between the shortest and the longest delay."""
     BURSTS = "bursts"
-    """A wire may stall; the messages sent meanwhile arrive together when it resumes."""
+    """The path from one server to another may stall; the held-up messages then arrive together."""
     HEAVY_TAIL = "heavy tail"
     """Mostly short, with a long tail: twice the delay is half as likely."""
 
@@ -60,10 +60,10 @@ class Hindrance:
     """
     Fault probabilities for one kind of message, which replace those of the network model.
 
-    *detour* is the probability that a single message gets an extra delay. Such delays hardly slow a
-    quorum down, since the quickest answers win. So there are also *jams*: periods of up to
-    *detour_seconds_max* in which all messages of the kind are held up. *jam* is the share of the
-    time that these periods take.
+    *detour* is the probability that a single message gets an extra delay. Such delays hardly slow
+    Paxos down, since it waits only for the quickest answers. So there are also *jams*: periods of
+    up to *detour_seconds_max* in which all messages of the kind are held up. *jam* is the fraction
+    of the time that is spent in jams.
     """
 
     loss: float
@@ -89,7 +89,10 @@ class NetworkModel:
     delay_seconds_max: float = 0.002
     detour_seconds_max: float = 0.0
     burst: float = 0.0
-    """With BURSTS, the probability that a message stalls its wire for up to *burst_seconds_max*."""
+    """
+    The probability that a message stalls all traffic from its sender to its receiver, for up to
+    *burst_seconds_max*. It applies only if *law* is BURSTS.
+    """
     burst_seconds_max: float = 0.0
     hindrances: Mapping[type, Hindrance] = field(default_factory=dict, hash=False)
     """Overrides the probabilities for some kinds of message."""
@@ -127,7 +130,11 @@ class LostBecause(StrEnum):
 
 
 class Addressed(Protocol):
-    """What the network carries: one of our envelopes, or a message of a user's own server."""
+    """
+    Anything that the network can carry: it has a sender, a receiver and a message.
+
+    This is usually an Envelope. Users who simulate servers of their own may use another class.
+    """
 
     @property
     def sender(self) -> PeerID:
@@ -179,7 +186,7 @@ class Wires:
         self.block(other, one)
 
     def partition(self, *groups: tuple[PeerID, ...]) -> None:
-        """Let nothing through between *groups*; within each, all passes."""
+        """Block all traffic between different *groups*, and unblock all other traffic."""
         self.heal()
         for group, other in permutations(groups, 2):
             self.blocked |= dict.fromkeys(product(group, other))
@@ -224,11 +231,12 @@ class SimulatedNetwork(Generic[E]):
         self.observer = postal
         self._chance_on = cache(lambda wire: Random(f"{seed}/{wire[0]}->{wire[1]}").random)
         self._stopped_until: dict[Wire, float] = {}
-        """Until when each wire is stalled by a burst."""
+        """For each (sender, receiver) pair, the time at which its latest stall ends."""
         self._spells: dict[type, tuple[float, bool]] = {}
         """
-        For each kind of message with a Hindrance: when its current period ends, and whether all
-        such messages are held up (*jammed*) during that period.
+        For each kind of message, time is divided into random periods. In a *jammed* period, all
+        messages of that kind are held up. This maps each kind to a pair: when the current period
+        ends, and whether it is jammed.
         """
         self._spell_chance = Random(f"{seed}/jams").random
 
@@ -243,7 +251,7 @@ class SimulatedNetwork(Generic[E]):
         self.in_flight -= 1
 
     def arrive(self, envelope: E) -> None:
-        """Deliver *envelope* now. If it is in flight, first remove it with :meth:`take`."""
+        """Deliver *envelope* now. If it is in flight, the caller must first :meth:`take` it."""
         self.in_flight += 1
         self._arrive(envelope)
 

@@ -1,5 +1,5 @@
 """
-The plan of a random run: all that it depends on, and the command line that repeats it.
+The plan of a random simulation run: every input of the run, and a command line that repeats it.
 
 A *strategy* is a mixin that adds one feature to the servers' protocol. The *master* is the elected
 leader. The *machine* is the replicated state machine, whose commands change with its *version*. A
@@ -70,7 +70,7 @@ The factor by which faults are thinned out in a run with Redis clients. With all
 commands would get through.
 """
 LOST_REPLIES = (0.001, 0.003, 0.01, 0.02)
-"""The choices for the share of replies to proxies that are lost or held up."""
+"""The choices for the probability that a server's reply to a proxy is lost or delayed."""
 VERSIONS_BEHIND = (0, 0, 0, 0, 0, 0, 1, 2)
 """
 In a run with Redis clients, the state machine may start at an older version, to test an upgrade.
@@ -99,18 +99,18 @@ class RunPlan:
     seed: int
     servers: int = 3
     seconds: float = 60.0
-    """The length of the first phase, in which there are faults."""
+    """The number of simulated seconds for which faults are injected, from the start of the run."""
     faults: str = "rough"
     """The fault level; one of LEVELS."""
     master: bool = False
     without: tuple[str, ...] = ()
-    """The default strategies that the servers lack."""
+    """The names of the protocol features (strategies) to remove from the servers' default set."""
     extra: tuple[str, ...] = ()
-    """The strategies that the servers have in addition."""
+    """The names of the protocol features (strategies) to add to the servers' default set."""
     state: str = Register.kind
     """The name of the state machine."""
     sessions: int | None = None
-    """Overrides the limit on clients' sessions in *settings*."""
+    """The limit on the number of client sessions; None means use ``settings.sessions_max``."""
     bug: str | None = None
     storage: str = "simulated"
     founded: bool = False
@@ -126,7 +126,11 @@ class RunPlan:
     rate: float = 1.0
     reads: float = 0.4
     kept_faults: tuple[int, ...] | None = None
-    """The numbers of the faults and the operator's steps to keep; None keeps all."""
+    """
+    The numbers of the scheduled faults to keep in the run; None keeps all.
+
+    The simulated operator's steps are numbered too, and are filtered by the same list.
+    """
     kept_requests: tuple[int, ...] | None = None
     """The numbers of the requests to keep; None keeps all."""
     switched_off: tuple[str, ...] = ()
@@ -137,15 +141,19 @@ class RunPlan:
     traced: bool = False
     variety: int | None = None
     """
-    The number that selects the run's unusual conditions, such as tight limits; see
-    ``nemesis.swarm``. If it is None, only a run with a focus has such conditions.
+    The seed from which the run's unusual conditions, such as tight limits, are drawn.
+
+    If it is None, the run has no unusual conditions, unless the field ``focus`` is set. See
+    ``nemesis.swarm``.
     """
     spares: int = 0
     """The number of extra servers, which an operator adds and removes at random."""
     focus: str | None = None
     """
-    The name of the run's focus, if any. A run with a focus always has unusual conditions; if
-    *variety* is None, the seed selects them.
+    The part of the protocol at which the run's faults are aimed: a key of FOCUSES, or None.
+
+    Setting it also gives the run unusual conditions, such as tight limits. Those are drawn from the
+    field ``variety``, or from ``seed`` if ``variety`` is None.
     """
     operations: bool = False
     """
@@ -194,7 +202,11 @@ class RunPlan:
 
     @property
     def strategies(self) -> tuple[str, ...]:
-        """The strategies that the servers are composed of. Raises UnknownStrategyError."""
+        """
+        The names of the servers' protocol features (strategies).
+
+        Raises UnknownStrategyError if the plan names a feature that does not exist.
+        """
         return strategy_names(master=self.master, without=self.without, extra=self.extra)
 
     @property
@@ -214,12 +226,16 @@ class RunPlan:
 
     @property
     def asked_machine(self) -> StateMachine:
-        """The machine whose commands the clients use: version 1 if the plan is *inherited*."""
+        """
+        The state machine for which the clients' commands are generated.
+
+        If an older release created the cluster (``inherited``), this is version 1 of the machine.
+        """
         return self.machine.of_version(1) if self.inherited else self.machine
 
     @property
     def sized_settings(self) -> Settings:
-        """The settings, with as many sessions as the plan says."""
+        """The settings, with ``sessions_max`` replaced by ``self.sessions`` unless that is None."""
         if self.sessions is None:
             return self.settings
         return replace(self.settings, sessions_max=self.sessions)
@@ -231,12 +247,12 @@ class RunPlan:
 
     @property
     def wants_redis_clients(self) -> bool:
-        """Whether the focus asks for clients that speak Redis' protocol."""
+        """Whether ``self.focus`` names a kind of run that calls for Redis clients."""
         return self.focus is not None and FOCUSES[self.focus].has_redis_clients
 
     @property
     def has_redis_clients(self) -> bool:
-        """Whether the run gets Redis clients: its focus asks for them, and they can run here."""
+        """Whether Redis clients are both wanted and possible, with this plan on this computer."""
         is_possible = self.state == Dictionary.kind and not (self.inherited or self.changes_members)
         # A Redis client never switches servers, so its server must be able to forward requests to
         # the master.
@@ -247,7 +263,11 @@ class RunPlan:
 
     @property
     def first_version(self) -> int | None:
-        """The older machine version with which the run begins, to test an upgrade; else None."""
+        """
+        The version of the state machine at the start of a run that tests an upgrade.
+
+        It is None if the run tests no upgrade.
+        """
         is_possible = self.has_redis_clients and self.founded and self.focus == "service"
         behind = RandomSource(f"{self.seed}/plan").choice("version", VERSIONS_BEHIND)
         return self.machine.version - behind if is_possible and behind else None
@@ -255,9 +275,10 @@ class RunPlan:
     @property
     def demands_progress(self) -> bool:
         """
-        Whether all requests must be answered in the end.
+        Whether all requests must be answered by the end of the run.
 
-        That is demanded only if the servers have the strategies "resolution" and "sync".
+        That is required only if the servers have two protocol features: "resolution", which drives
+        each log entry to a decision, and "sync", which lets a lagging server catch up.
         """
         return not {"resolution", "sync"} & set(self.without)
 
@@ -271,19 +292,21 @@ class RunPlan:
         """Return this run's fault probabilities."""
         plan = self.chances or draw_fault_plan(self.seed, self.faults)
         if self.focus is not None and self.faults in HARD_LEVELS and self.chances is None:
-            # Drop the fault level's usual faults, unless the focus shortens them (tempo > 1). They
-            # last for seconds, and would keep the part in focus from working.
+            # This run aims its faults at one part of the protocol. The ordinary random faults last
+            # for seconds, and would keep that part from running at all. So drop them, unless the
+            # run makes them shorter (tempo > 1).
             chances = plan.chances if FOCUSES[self.focus].tempo > 1 else {}
             plan = replace(plan, network=CALM, chances=chances)
         swarm = self.swarm
         plan = replace(plan, network=swarm.network_model(plan.network))
         if swarm.servers and self.faults in HARD_LEVELS:
             plan = replace(plan, hand_overs=swarm.hand_overs, stale_votes=swarm.stale_votes)
-            # Replayed messages do most harm when their sender is dead, so a run with replays keeps
-            # a minority of the servers dead.
-            # Runs with an operator have no replays. After a restore or a recovery, old messages
-            # could be mistaken for those of the new cluster; a real operator prevents that by
-            # changing the cluster's secret key.
+            # Replays of old messages do most harm when the sender is dead. So in a run with
+            # replays, a minority of the servers stays dead after the other faults end.
+            #
+            # Do not replay messages if the operator may restore or recover the cluster, because the
+            # new cluster could mistake the old messages for its own. A real operator prevents that
+            # by changing the cluster's secret key.
             if swarm.replay_seconds and not self.operations:
                 plan = replace(plan, replay_seconds=swarm.replay_seconds, gone=Gone.DEAD)
             plan = replace(plan, gone=swarm.gone or plan.gone)
@@ -298,7 +321,11 @@ class RunPlan:
 
     @cached_property
     def swarm(self) -> SwarmConfig:
-        """The run's unusual conditions. It has none without a variety or a focus."""
+        """
+        The run's unusual conditions, such as tight limits.
+
+        There are none if the fields ``variety`` and ``focus`` are both None.
+        """
         if self.variety is None and self.focus is None:
             return SwarmConfig()
         number = self.seed if self.variety is None else self.variety
@@ -309,8 +336,9 @@ class RunPlan:
             # Switch off the conditions that only the simple, non-Redis clients support.
             swarm = replace(swarm, patience=1, are_loyal=False, echoes=0.0, has_listeners=False)
         if self.changes_members:
-            # Every server must keep the strategy "strangers". Without it, a server would ignore
-            # added members, because its configuration file does not name them.
+            # Every server must keep the protocol feature "strangers", which makes it listen to
+            # members that its configuration file does not name. Otherwise it would ignore the
+            # members that are added during the run.
             swarm = swarm.keeping("strangers")
         if self.faults == "none":
             swarm = replace(swarm, distance=0.0)
@@ -318,20 +346,27 @@ class RunPlan:
             swarm = replace(swarm, straggler_seconds=0.0, tempo=1, hindrances={})
         if "duplication" in self.switched_off:
             swarm = replace(swarm, straggler_seconds=0.0)
-        # A server that lacks "forwarding" or "courtesy" may never be able to answer. Clients must
-        # then retry at other servers, instead of staying loyal to one.
+        # A server may never be able to answer its clients if it lacks one of two features:
+        # "forwarding" (passing requests to the leader) or "courtesy" (using plain Paxos messages
+        # with peers that need them). In that case, make clients retry at other servers.
         if not self._all_have(swarm, "forwarding", "courtesy"):
             swarm = replace(swarm, are_loyal=False)
-        # A configuration may shift quorum sizes away from majorities. Undo the shift in two cases:
-        # 1. The members change, because too few of them may remain for the larger quorum.
-        # 2. The phase 2 quorum exceeds a majority (shifted < 0), and some server does not forward
-        #    requests. That server could not gather such a quorum while a master holds a lease.
+        # `swarm.shifted` makes the quorum of one Paxos phase larger than a majority, and that of
+        # the other phase smaller. Go back to plain majorities in two cases:
+        # 1. The membership changes during the run. Too few members may remain for a larger quorum.
+        # 2. The phase 2 quorum is the larger one (shifted < 0), and some server does not forward
+        #    requests to the leader. That server could not gather so large a quorum while the leader
+        #    holds a lease.
         all_forward = self._all_have(swarm, "forwarding")
         can_shift = not self.changes_members and (swarm.shifted >= 0 or all_forward)
         return swarm if can_shift else replace(swarm, shifted=0)
 
     def _all_have(self, swarm: SwarmConfig, *strategies: str) -> bool:
-        """Tell whether all servers have *strategies*. Return True if the run elects no master."""
+        """
+        Tell whether every server has all of the protocol features named in *strategies*.
+
+        If the run elects no leader, return True without checking.
+        """
         lacks = [server.without for server in swarm.servers.values()]
         return not self.master or set(self.without).union(*lacks).isdisjoint(strategies)
 

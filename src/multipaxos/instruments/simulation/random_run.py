@@ -1,9 +1,10 @@
 """
-A whole run from one seed: clients and faults, then a quiet period in which all calls finish.
+A whole simulation run from one seed: a phase with faults, then a phase in which they have stopped.
 
-First the safety phase: whatever happens, the invariants hold. Then the liveness phase: the faults
-stop, a majority heals, and every open call must be answered (invariant I12 in
-docs/reference/invariants.md). At the end, what the clients saw must be linearizable (I11).
+In the first phase (the *safety phase*), the invariants must hold whatever happens. In the second
+(the *liveness phase*), at least a majority of the servers works again, and every pending request
+must be answered (invariant I12 in docs/reference/invariants.md). At the end, what the clients saw
+must be linearizable (I11).
 
 The *chain* is the cluster's replicated log, and a *link* is one numbered entry of it. The *master*
 is the elected leader. The *nemesis* injects the faults. A *swarm configuration* gives a run unusual
@@ -68,24 +69,30 @@ than any lease, backoff or catch-up.
 """
 
 CHANGE_SECONDS_MAX = 15.0
-"""The time allowed for a new server to catch up and get its vote; much more than it needs."""
+"""The seconds allowed for a new server to catch up and become a voter; much more than it needs."""
 
 HEALTHY_SAVE_SECONDS_MAX = 0.011
 """
-The longest time that a save may take while faults are suspended. With slower saves, a server may be
-unable to renew its lease in time.
+The limit, in seconds, on the duration of a disk write while faults are suspended.
+
+The limit is needed because a server with a slower disk may be unable to renew its lease in time.
 """
 
 POLL_SECONDS = 0.25
-"""The interval between progress checks in the liveness phase."""
+"""The seconds between two checks of the cluster's progress, once the faults have stopped."""
 
 ECHO_SECONDS_MAX = 20.0
-"""The longest delay before a finished request is sent again, as a proxy or a user might."""
+"""
+The longest delay, in seconds, before a client repeats a request that has already been answered.
+
+Such a repetition imitates a late retry by a proxy or a user.
+"""
 
 NEWS_SECONDS = 1e-6
 """
-The delay between a write's answer and the listeners' reads. Without it, the linearizability check
-would count the write and the reads as concurrent.
+The delay, in seconds, between the answer to a write and the extra reads that check for stale data.
+
+With no delay, the linearizability check would count the write and those reads as concurrent.
 """
 
 ROUNDS_MAX = 50
@@ -98,7 +105,7 @@ checks, and does so LIVELOCK_CHECKS times in a row.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunResult:
-    """The counts of a run."""
+    """Statistics about one run."""
 
     happened: Mapping[FaultKind, int]
     """The faults that took effect, by kind."""
@@ -106,33 +113,35 @@ class RunResult:
     """The operator's steps, by kind."""
     links: int
     requests: int
-    """All requests: those that were answered, refused, or left with an unknown outcome."""
+    """The total number of requests, whether answered, refused, or left with an unknown outcome."""
     answered: int
     refused: int
     unknown: int
     answered_elsewhere: int
-    """The answered requests whose answer did not come from the first server that was tried."""
+    """The number of requests answered by a server other than the first that the client tried."""
     failed_conditions: int
-    """The answered requests whose condition, as in a compare-and-set, did not hold."""
+    """The number of conditional requests, such as compare-and-set, whose condition was false."""
     local_reads: int
-    """The answered requests that a master served from its own state."""
+    """The number of reads that the leader answered directly from its own state."""
     delivered: int
     """The messages that were delivered."""
     steps: int
-    """All events of the simulation."""
+    """The number of events that the simulator has processed."""
     seconds: float
-    """The virtual time of both phases."""
+    """The length of the whole run, in simulated seconds."""
     peace_seconds: float
-    """The virtual time of the second phase, which has no faults."""
+    """The simulated seconds for which the run went on after the faults had stopped."""
     old_copies: Mapping[str, int] = field(default_factory=dict)
     """
-    The number of disks that were rolled back to an old copy, by when their server noticed: before
-    it acted on the copy ("in time"), afterwards ("late"), or never ("missed").
+    Counts of the disks that were rolled back to an old copy.
+
+    The key says when the disk's server noticed the rollback: before it acted on the old data ("in
+    time"), afterwards ("late"), or never ("missed").
     """
     harm: str | None = None
     """The invariant violation that was caused by rolling a disk back, if there was one."""
     could_take: tuple[str, ...] = ()
-    """The steps of the formal specification (in spec/) that the run's servers and faults allow."""
+    """The steps of the formal specification (in spec/) that could occur in this run."""
     took: tuple[str, ...] = ()
     """The steps of the specification that the run was seen to take."""
     stopped_early: bool = False
@@ -141,16 +150,16 @@ class RunResult:
 
 class RandomRun:
     """
-    One run of a cluster, its clients and its nemesis. Everything follows from the plan.
+    One run of a simulated cluster with clients and faults, fully determined by *plan*.
 
     *replica_class* and *driver_class* replace the default classes, so that a test can plant bugs.
-    *disks* creates the servers' disks, and *observers* see every event.
+    *disks* is a function that creates a server's disk. The objects in *observers* see every event.
 
-    If *audited* is false, the servers' internal state is not checked, so a run fails only when a
-    wrong state has done harm.
+    If *audited* is false, the servers' internal state is not checked. A wrong state then fails the
+    run only if it goes on to cause visible harm.
 
-    *messengers* creates the servers' real message encoders and address books. It is used only in a
-    run with an operator.
+    *messengers* is a factory for the real code with which a server encodes messages and looks up
+    addresses. It is used only if ``plan.operations`` is true.
     """
 
     def __init__(
@@ -252,14 +261,15 @@ class RandomRun:
 
     def play(self) -> RunResult:
         """
-        Run both phases and the checks; return what happened.
+        Run the simulation and its checks, and return the run's statistics.
 
-        Raises InvariantViolation if an invariant is broken. A failed assertion in the protocol
-        counts too, if its message names an invariant.
+        Raises InvariantViolation if an invariant is broken. A failed assertion in the protocol code
+        is raised as an InvariantViolation too, if its message names an invariant.
 
-        There is one exception, because Paxos assumes that no vote is forgotten. A server whose disk
-        was rolled back unnoticed has forgotten its votes on some links. A violation on such a link
-        ends the run without being raised, and is reported in the result's field *harm*.
+        One kind of violation is excused, because Paxos assumes that no vote is forgotten. If a
+        server's disk was rolled back unnoticed, the server has forgotten its votes on some log
+        entries. A violation at one of those entries ends the run, but is not raised. It is reported
+        in the result's ``harm`` field.
         """
         try:
             with collecting_seldom(), not_contained():
@@ -284,7 +294,7 @@ class RandomRun:
         return None
 
     def result(self) -> RunResult:
-        """Return what happened so far, also when an invariant was violated."""
+        """Return the run's statistics so far. This works even after an invariant was violated."""
         cluster = self.cluster
         calls = cluster.calls.values()
         good = [call for call in calls if isinstance(call.outcome, Chosen)]
@@ -329,7 +339,7 @@ class RandomRun:
         self.machine_error = self.machine_error or traceback
 
     def _disturb(self) -> None:
-        """Go through the safety phase: the invariants are watched in every event."""
+        """Run the first phase: inject faults, while the invariants are checked at every event."""
         self._set_conditions(are_calm=False)
         self._start_servers()
         for client in self.clients:
@@ -356,7 +366,7 @@ class RandomRun:
                 cluster.start(uid)
 
     def _set_conditions(self, *, are_calm: bool) -> None:
-        """Set the network and the disks' speed as planned, or as they are without faults."""
+        """Make the network and disks healthy if *are_calm* is true, else as bad as planned."""
         calm = NONE if self.plan.faults == "none" else CALM
         self.cluster.network.weather = calm if are_calm else self.fault_plan.network
         for uid, own in self.swarm.servers.items():
@@ -374,7 +384,7 @@ class RandomRun:
             self.nemesis.resume()
 
     def _echo_of(self, request: Request) -> float | None:
-        """Return after how many seconds *request* is asked once more; None if it is not."""
+        """Return the seconds to wait before repeating the answered *request*; None for never."""
         if not self.swarm.echoes:
             return None
         rng = Random(f"{self.plan.variety}/echo/{request.number}")
@@ -382,10 +392,10 @@ class RandomRun:
 
     def _deserves_loyalty(self, uid: PeerID) -> bool:
         """
-        Tell whether a client should wait for *uid* instead of retrying elsewhere.
+        Tell whether a client should wait for the server *uid* instead of retrying elsewhere.
 
-        It should if the swarm configuration makes clients stay with a working server, and *uid* is
-        a member that is not cut off for good.
+        It should only if three things are true. This run's clients are set to stay with a working
+        server (``swarm.are_loyal``), *uid* is a member, and *uid* is not permanently unavailable.
         """
         if not self.swarm.are_loyal or uid in self.nemesis.gone:
             return False
@@ -402,9 +412,10 @@ class RandomRun:
 
     def _spread_news(self, request: Request) -> None:
         """
-        Read at every server right away, if the swarm configuration has listeners.
+        Read at every server right after *request* is answered, if it is a write.
 
-        A client may tell others of its update, and none of them may then read an older value.
+        This checks for stale reads: once a write is acknowledged, no client may read an older
+        value. The check is made only if ``swarm.has_listeners`` is true.
         """
         if not self.swarm.has_listeners or self.cluster.machine.is_read(request.command):
             return
@@ -415,9 +426,10 @@ class RandomRun:
 
     def _end_faults(self) -> None:
         """
-        Go through the liveness phase.
+        Stop the faults, and check that the cluster then makes progress.
 
-        Every open call must be answered, and every reachable server must learn what was chosen.
+        Every pending request must be answered, and every reachable server must catch up on the
+        replicated log.
         """
         cluster = self.cluster
         self._set_conditions(are_calm=True)
@@ -426,14 +438,14 @@ class RandomRun:
         if self.operator is not None:
             self.operator.stop()
             if self.operator.asked and self.fault_plan.gone is not Gone.NOBODY:
-                # Let pending changes of the members finish first. Otherwise a change might add a
-                # server that is about to stay away for good.
+                # Some servers are about to be made permanently unavailable. Let pending membership
+                # changes finish first, or one of those servers might become a member afterwards.
                 self.nemesis.stop()
                 cluster.run_for(CHANGE_SECONDS_MAX)
         self.nemesis.stop(self.fault_plan.gone)
         if self.replays is not None and self.requests and self.redis is None:
-            # Make one more call. If no call were open, nobody would notice that replayed messages
-            # keep the cluster from making progress.
+            # Send one more request. If no request were pending, the run could not detect that
+            # replayed messages keep the cluster from making progress.
             self.listeners[0].ask_now(replace(self.requests[-1], command=self._draw_read()))
         for client in (*self.clients, *self.listeners):
             client.stop()
@@ -461,7 +473,12 @@ class RandomRun:
         tell_missing: Callable[[], str],
         seconds_max: float = PEACE_SECONDS_MAX,
     ) -> None:
-        """Run until *condition* holds; if it never does, *tell_missing* describes the failure."""
+        """
+        Run the simulation until *condition* holds.
+
+        Raises InvariantViolation after *seconds_max* seconds, or sooner if a server is in a
+        livelock. The error's message begins with the text that ``tell_missing()`` returns.
+        """
         cluster = self.cluster
         end = cluster.time.now + seconds_max
         rounds: dict[tuple[PeerID, int], int] = {}
@@ -470,9 +487,9 @@ class RandomRun:
             if cluster.run_until(condition, limit_seconds=POLL_SECONDS):
                 return
             before, rounds = rounds, self._rounds()
-            # For each server and link, count the consecutive checks at which its proposal number
-            # has jumped. One jump is normal: the server skips rounds that it missed. Repeated jumps
-            # are a livelock.
+            # For each server and log entry, count the consecutive checks at which the server's
+            # Paxos proposal number has grown by more than ROUNDS_MAX. One such jump is normal: the
+            # server skips rounds that it missed. Repeated jumps mean a livelock.
             duels = {
                 key: duels.get(key, 0) + 1
                 for key, number in rounds.items()
@@ -489,14 +506,14 @@ class RandomRun:
         return not any(client.waits for client in (*self.clients, *self.listeners))
 
     def _rounds(self) -> dict[tuple[PeerID, int], int]:
-        """Return each server's current proposal number, by server and link."""
-        # Link 0 is left out: each of its rounds skips thousands of numbers, which would look like a
-        # livelock.
+        """Return each server's current Paxos proposal number, keyed by (server, log position)."""
+        # Leave out servers that are at log position 0. There, every round raises the proposal
+        # number by thousands, which would look like a livelock.
         replicas = [server.replica for server in self.cluster.live() if server.replica.instance]
         return {(r.uid, r.instance): r.paxos.proposal_id.number for r in replicas}
 
     def _behind(self, newest: int) -> list[PeerID]:
-        """Return the servers that should have learned link *newest*, and have not."""
+        """Return the servers that should have the log entry numbered *newest*, but do not."""
         return [
             server.uid
             for server in self.cluster.live()
@@ -510,14 +527,15 @@ class RandomRun:
 
     def _is_stranded(self, replica: BaseReplicatedValue) -> bool:
         """
-        Tell whether *replica* does not vote, and may have no way to learn of new links.
+        Tell whether *replica* is a non-voter that may have no way to learn of new log entries.
 
-        That is so for these servers:
+        A non-voter is in that position in any of these cases:
 
-        - A server that the chain does not list, because nobody sends it anything.
-        - A newly added server whose configuration lists no reachable member.
-        - A former member that holds another chain, or may know only outdated addresses.
-        - A server whose disk was rolled back to when it was the only member, so it asks nobody.
+        - It is not a member, so nobody sends it anything.
+        - It was newly added, and its configuration lists no reachable member.
+        - It was a member before, and still holds a different replicated log from that time.
+        - The run simulates network addresses, so it may know only outdated ones.
+        - Its disk was rolled back to a time when it was the only member, so it asks nobody.
         """
         cluster, charter = self.cluster, self.cluster.charter
         if charter is None or replica.uid in charter.voters:

@@ -1,4 +1,4 @@
-"""Random draws by name: adding or removing one draw leaves all the others as they were."""
+"""Random values, each derived from a name, so that adding or removing one changes no other."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class RandomSource:
-    """Each result depends only on the *seed* and on the name of what is drawn."""
+    """A source of random values. Each depends only on *seed* and the name passed in to draw it."""
 
     seed: str
 
@@ -24,7 +24,11 @@ class RandomSource:
         return int.from_bytes(sha256(f"{self.seed}/{name}".encode()).digest()[:6]) / 2**48
 
     def happens(self, name: str, chance: float) -> bool:
-        """Return True with probability *chance*, independently of a choice with the same name."""
+        """
+        Return True with probability *chance*.
+
+        The result is independent of what :meth:`choice` returns for the same *name*.
+        """
         return self.fraction(f"{name}?") < chance
 
     def choice(self, name: str, options: Sequence[T]) -> T:
@@ -32,5 +36,5 @@ class RandomSource:
         return options[int(self.fraction(name) * len(options))]
 
     def stream(self, name: str) -> Random:
-        """Return a generator for something that takes many draws."""
+        """Return a ``Random`` for *name*, for callers that need many random values."""
         return Random(f"{self.seed}/{name}")

@@ -33,7 +33,7 @@ class Scenario:
     golden: str
 
     def run(self) -> str:
-        """Play the script and return its trace in words. Raises as :meth:`play` does."""
+        """Play the script, and return its trace as text. Errors from :meth:`play` propagate."""
         return "\n".join(self.play().lines) + "\n"
 
     def play(self) -> Stage:

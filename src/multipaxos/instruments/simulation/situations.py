@@ -41,12 +41,20 @@ class Situation(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class _Fetching:
-    """A snapshot that a server fetches in parts from *helper*. *at* is its link number."""
+    """
+    A snapshot that a server is fetching in parts.
+
+    *helper* is the server that sends the parts. *at* is the snapshot's position in the log.
+    """
 
     at: int
     helper: PeerID
     life: int
-    """The fetching server's number of starts when it began the transfer, to detect a restart."""
+    """
+    How many times the fetching server had started when it last asked for a part.
+
+    The count is used to detect a restart during the transfer.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +64,7 @@ class _Request:
     instance: int
     message: Prepare | Accept
     life: int
-    """The proposer's number of starts when it sent the message, to detect a restart."""
+    """How many times the proposer had started when it sent the message. Used to detect restarts."""
 
 
 class Witness:
@@ -96,7 +104,11 @@ class Witness:
             self.counts[Situation.DIED_BEFORE_SENDING] += not is_alive
 
     def sent(self, envelope: Envelope) -> None:
-        """Inspect proposals, once per broadcast, and requests for snapshot parts."""
+        """
+        Look for rare situations in a sent Prepare or Accept, and record any snapshot request.
+
+        A message that is broadcast to several servers is inspected only once.
+        """
         self._check_due_sender()
         message = envelope.message
         if type(message) is Prepare or type(message) is Accept:
@@ -125,7 +137,7 @@ class Witness:
             self.counts[Situation.CHOSEN_UNNOTICED] += message.proposal_id > chosen.proposal_id
 
     def delivered(self, envelope: Envelope) -> None:
-        """Inspect acceptances and parts of snapshots."""
+        """Look for rare situations in a delivered Accepted message or snapshot part."""
         message, uid = envelope.message, envelope.receiver
         if type(message) is Accepted and message.proposal_id.uid == uid:
             self._inspect_vote(uid, envelope.instance, message)
@@ -183,7 +195,11 @@ class Witness:
         return self.cluster.servers[uid].starts
 
     def _asked_about(self, event: Event, links_ago: int) -> bool:
-        """Tell whether the server's last proposal was *links_ago* links before that of *event*."""
+        """
+        Tell whether the acting server's last Prepare or Accept was for a particular link.
+
+        That link's number is the link number in *event*, minus *links_ago*.
+        """
         newest = self._requests.get(self.cluster.acting)
         return newest is not None and event.details["instance"] == newest.instance + links_ago
 

@@ -21,9 +21,10 @@ from multipaxos.instruments.simulation.random_run import RunResult
 
 class Sometimes(StrEnum):
     """
-    Events that a campaign of many runs must see at least once, to show that it has tested them.
+    Events that a batch of simulated runs must see at least once, to prove that it has tested them.
 
-    A duel is counted at most once per link. All other events are counted each time they happen.
+    A *duel* means that two servers outbid each other's proposals for one log entry. It is counted
+    at most once per entry. All other events are counted each time they happen.
     """
 
     DUEL = "duels"
@@ -65,7 +66,7 @@ CRASHES = (
     FaultKind.LOST_DISK,
     FaultKind.POWER_CUT,
 )
-"""Faults that end a process, or all of them."""
+"""The kinds of fault that kill the process of one server, or the processes of all servers."""
 
 PARTITIONS = (FaultKind.PARTITION, FaultKind.ONE_WAY, FaultKind.BRIDGE)
 """The faults that block messages between servers."""
@@ -82,33 +83,42 @@ class Statistics:
     dropped: int = 0
     duplicated: int = 0
     crashes: int = 0
-    """The injected faults that end a process."""
+    """The number of injected faults that killed server processes."""
     partitions: int = 0
-    """The injected faults that cut the network."""
+    """The number of injected faults that partitioned the network."""
     rounds: int = 0
     """The number of rounds that were begun, over all links."""
     wasted_rounds: int = 0
-    """The rounds that did not get their link chosen."""
+    """The number of Paxos rounds that did not decide their log entry."""
     seconds: float = 0.0
     """The simulated time."""
     seen: Counter[Sometimes] = field(default_factory=Counter)
     copies_in_time: int = 0
-    """The disks that were rolled back to an old copy, and whose server noticed before acting."""
+    """
+    How often a disk was rolled back to an old copy, and its server noticed the rollback before it
+    acted on the old data.
+    """
     copies_late: int = 0
-    """The rolled-back disks whose server noticed only after it had acted on the old copy."""
+    """
+    How often a disk was rolled back to an old copy, and its server noticed the rollback only after
+    it had acted on the old data.
+    """
     copies_missed: int = 0
-    """The rolled-back disks whose server never noticed."""
+    """How often a disk was rolled back to an old copy, and its server never noticed."""
     harmed: int = 0
-    """The runs in which an old copy of a disk broke an invariant."""
+    """The number of runs in which an invariant was violated because a disk was rolled back."""
     could_take: Counter[str] = field(default_factory=Counter)
     """
-    For each step of the formal specification (in spec/), the number of runs whose servers and
-    faults allowed it.
+    For each step of the formal specification (in spec/), the number of runs in which that step was
+    possible, given the run's servers and faults.
     """
     took: Counter[str] = field(default_factory=Counter)
     """For each step of the specification, the number of runs that took it."""
     stopped_early: int = 0
-    """The runs whose step-by-step check against the specification ended before the run did."""
+    """
+    The number of runs that were checked against the formal specification for only a part of their
+    length, because the check stopped early.
+    """
 
     def __add__(self, other: "Statistics") -> "Statistics":
         """Return the sum of both, field by field."""
@@ -116,12 +126,12 @@ class Statistics:
 
 
 class Counting:
-    """Counts what the servers of one run and its network do, and spends next to no time on it."""
+    """Counts what the servers and the network do in one run, with very little overhead."""
 
     def __init__(self) -> None:
         """Begin at zero."""
         self.counts: Counter[str] = Counter()
-        """The counts so far, by their names in Statistics."""
+        """The counts so far, keyed by the names of the matching fields of Statistics."""
         self._sent = 0
         self.seen = Counter[Sometimes]()
         self.rounds: dict[int, dict[ProposalID, None]] = {}
@@ -154,7 +164,7 @@ class Counting:
             self.seen[Sometimes.REFUSED_ACCEPT] += 1
 
     def result(self, chosen: Mapping[int, ChosenLink], result: RunResult) -> Statistics:
-        """Return a run's statistics, given the links that it has *chosen* and its *result*."""
+        """Return the statistics of a finished run. *chosen* holds its decided log entries."""
         faults = result.happened
         rounds = sum(len(of_link) for of_link in self.rounds.values())
         chosen_in = sum(
@@ -170,8 +180,8 @@ class Counting:
         }
         return Statistics(
             runs=1,
-            # Do not count link 0 if it was put on the disks before the run, instead of being
-            # decided in it.
+            # Log entry 0 may have been written to the disks before the run began. It then has the
+            # proposal number LOWEST, and is not counted, because the run did not decide it.
             links=sum(link.proposal_id != LOWEST for link in chosen.values()),
             sent=self._sent,
             delivered=result.delivered,

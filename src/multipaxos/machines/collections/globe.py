@@ -4,10 +4,10 @@ Positions on the Earth as scores of a sorted set, and the distances between them
 A grid cuts the longitudes into columns and the latitudes into rows. A score is a *geohash*: the
 interleaved bits of a column and a row. So each cell of a coarser grid is a range of scores.
 
-Distances decide what a search stores, so all servers must compute exactly the same distances. The C
-libraries of different systems round ``sin`` and ``asin`` differently. This module therefore
-computes both functions from their power series, and uses only operations that IEEE 754 defines
-exactly.
+Commands such as GEOSEARCHSTORE store results that depend on distances, so all servers must compute
+exactly the same distances. The C libraries of different systems round ``sin`` and ``asin``
+differently. This module therefore computes both functions from their power series, and uses only
+operations that IEEE 754 defines exactly.
 """
 
 from math import pi, sqrt
@@ -34,7 +34,9 @@ The latitudes beyond which a search uses the next coarser grid, because cells ar
 """
 _NEIGHBOURS = (0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)
 """
-The offsets (east, north) from the middle cell to each cell that a search visits, in Redis' order.
+The offsets (east, north) of the nine grid cells that a search may visit, in Redis' order.
+
+The offsets are relative to the cell that contains the center of the search.
 """
 
 
@@ -88,7 +90,7 @@ def cell_of(point: Point, bits: int = GRID_BITS, latitude_max: float = LATITUDE_
 
 
 def point_of(geohash: int) -> Point:
-    """Return the center of the cell that has this *geohash*, which may be any 64 bits."""
+    """Return the center of the cell with this *geohash*. Any unsigned 64-bit number is accepted."""
     digits = f"{geohash:064b}"
     low, high = Cell(int(digits[::2], 2), int(digits[1::2], 2)).corners()
     return Point(
@@ -123,7 +125,7 @@ def _north_south_distance(one: Point, other: Point) -> float:
 
 
 def _sin(angle: float) -> float:
-    """Return the sine of an *angle* from -pi to pi."""
+    """Return the sine of *angle*. The angle must be between -pi and pi."""
     if angle < 0:
         return -_sin(-angle)
     if angle > pi / 2:
@@ -138,12 +140,12 @@ def _sin(angle: float) -> float:
 
 
 def _cos(angle: float) -> float:
-    """Return the cosine of an *angle* from -pi to pi."""
+    """Return the cosine of *angle*. The angle must be between -pi and pi."""
     return _sin(pi / 2 - abs(angle) + _PI_REST / 2)
 
 
 def _asin(sine: float) -> float:
-    """Return the angle that has this *sine*, which is from 0 to 1."""
+    """Return the arcsine of *sine*. The argument must be between 0 and 1."""
     if sine > 1 / 2:  # The series would converge slowly here, so the half-angle formula is used.
         return pi / 2 - (2 * _asin(sqrt((1 - sine) / 2)) - _PI_REST / 2)
     factor, negligible = sine * sine, _NEGLIGIBLE * sine
@@ -181,7 +183,11 @@ class Area(NamedTuple):
         return distance(self.center, point)
 
     def cells(self) -> list[Cell]:
-        """Return up to nine cells that cover the area, in the order of Redis' unsorted replies."""
+        """
+        Return up to nine grid cells that together cover the area.
+
+        The cells are in the order in which Redis visits them, so that unsorted replies match Redis.
+        """
         middle = cell_of(self.center, self._grid_bits())
         if middle.bits > 1 and not _covers(middle, *self._bounds()):
             middle = cell_of(self.center, middle.bits - 1)
@@ -189,7 +195,7 @@ class Area(NamedTuple):
         return [*dict.fromkeys(middle.moved(*step) for step in steps)]
 
     def _grid_bits(self) -> int:
-        """Return the resolution in bits of a grid whose cells are a bit larger than the area."""
+        """Return a grid resolution (in bits) at which a cell is slightly larger than the area."""
         reach = sqrt(self.east * self.east + self.north * self.north) if self.is_box else self.east
         if not reach:
             return GRID_BITS

@@ -1,16 +1,17 @@
 """
-The consumer groups of a stream. They are stored in the stream's tree, before its entries.
+The consumer groups of a stream, stored as text records in the B+ tree that holds the stream.
 
-Each *record* in that tree is one line of text, of one of these forms:
+These records sort before the stream's entries. Each record has one of the four forms below. In the
+table, a quoted letter is a literal, a comma stands for a tab, and a slash for a vertical tab.
 
     "g" group, last id, entries read                        a group
     "h" group / "c" consumer, seen, active                  a consumer
     "h" group / "o" consumer / id                           a consumer's index of its pending ids
     "h" group / "p" id, consumer, delivered, deliveries     a pending entry
 
-A comma stands for a tab, and a slash for a vertical tab. An unknown number is left empty. Times are
-milliseconds of the clock that is replicated with the log, so no server's own clock can make an
-entry seem idle for longer than it is.
+An unknown number is left empty. Times are in milliseconds. They come from a clock that all servers
+share through the replicated log, so no server's own clock can make an entry seem idle for longer
+than it is.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -29,8 +30,8 @@ _END = "\v"
 """
 The character that ends the name of a group or a consumer in a record.
 
-Inside a name this character is escaped. It sorts before every character that an escaped name can
-contain.
+A name never contains this character unescaped. It sorts before every character that an escaped
+name can contain, so the records are ordered by name even if one name is a prefix of another.
 """
 
 
@@ -73,13 +74,13 @@ class Groups(RecordReader):
 
 
 class Group(RecordReader):
-    """One consumer group of a stream, which need not exist yet."""
+    """One consumer group of a stream. The object may stand for a group that does not exist yet."""
 
     def __init__(self, keys: Keyspace, stream: Stream, name: str) -> None:
         """Look up the group *name* in the tree of *stream*."""
         self._keys, self._tree, self.stream, self.name = keys, stream.tree, stream, name
         self.now = keys.time // MILLISECOND
-        """The current time, in milliseconds of the replicated clock."""
+        """The current time in milliseconds, by the clock that all servers share."""
         spelled = self._spelled(name)
         self._name, self._prefix = _GROUP + spelled, _HELD + spelled + _END
         record = self._tree.get(self._name)
@@ -106,9 +107,9 @@ class Group(RecordReader):
 
     def move_to(self, last_id: int, read: int | None) -> None:
         """
-        Store the group's last delivered id, and its number of entries *read*.
+        Store the group's last delivered id, and its counter *read* (Redis' ``entries-read``).
 
-        This creates a missing group.
+        The group is created if it does not exist.
         """
         self.last_id, self.read = last_id, read
         self._tree.merge({self._name: f"{self._name}\t{last_id:x}\t{_text_of(read)}"})
@@ -166,7 +167,7 @@ class Group(RecordReader):
         """
         Record that *consumer* has just asked for entries; *is_active* says that it got some.
 
-        This creates a missing consumer.
+        The consumer is created if it does not exist.
         """
         active: int | None = self.now
         if not is_active:
@@ -201,7 +202,8 @@ class Group(RecordReader):
         """
         Yield the pending entries with ids from *start* to *end*, inclusive.
 
-        If *consumer* is given, yield only its own. The stream must not change during the iteration.
+        If *consumer* is given, yield only that consumer's entries. The stream must not change
+        during the iteration.
         """
         prefix, tree = self._index_of(consumer), self._tree
         first, stop = tree.below(prefix + digits_of(start)), tree.below(prefix + digits_of(end + 1))
@@ -223,7 +225,7 @@ class Group(RecordReader):
         return None if record is None else self._pending_in(record)
 
     def hold(self, entries: Iterable[Pending]) -> None:
-        """Record *entries* as pending. An entry that was already pending leaves its old owner."""
+        """Record *entries* as pending. An entry that another consumer had changes its owner."""
         records = {}
         for entry_id, consumer, delivered, deliveries in entries:
             name, count = self._pending_name(entry_id), min(deliveries, INTEGER_MAX)
@@ -252,7 +254,11 @@ class Group(RecordReader):
         return self._index_of() + digits_of(entry_id)
 
     def _indexed(self, record: str) -> str:
-        """Given the *record* of a pending entry, return its record in its consumer's index."""
+        """
+        Return the index record that corresponds to *record*, the record of a pending entry.
+
+        Each consumer has an index, with one record for each of the consumer's pending ids.
+        """
         name, consumer, _ = record.split(TAB, 2)
         return f"{self._prefix}o{consumer}{_END}{name[-ID_DIGITS:]}"
 

@@ -1,22 +1,25 @@
 """
-Lists, hashes, sets and sorted sets as commands see them.
+The classes through which commands read and change Redis' lists, hashes, sets and sorted sets.
 
-Each is stored in a B+ tree (``tree.py``) of *records*. A record is one line of text:
+Each collection is stored in a B+ tree (``tree.py``) of *records*. A record is one line of text:
 
-    list        element                         in its own order
+    type        record                          order of the records
+    list        element                         as in the list
     set         checksum member                 sorted
     hash        checksum field TAB value        sorted
-    sorted set  checksum member TAB score       sorted, and after all of these:
-                "s" score member
+    sorted set  checksum member TAB score       sorted
+                "s" score member                sorted, after all records with a checksum
 
-The checksums serve as the cursors of scans. Scores are encoded so that their texts sort in
-numerical order. *Work* is an estimate of the time that commands take, in units of about a
+The checksums serve as the cursors of HSCAN, SSCAN and ZSCAN. Scores are encoded so that their texts
+sort in numerical order. *Work* is an estimate of the time that commands take, in units of about a
 nanosecond.
 
 A missing key is an empty collection, and a collection that becomes empty is deleted. A binary
 element may be passed escaped or in base64, and is returned in base64: see
-:mod:`multipaxos.machines.texts`. Positions count from 0, and *end* is excluded. An open collection
-does not notice if its key is changed in another way, so a command must open each key only once.
+:mod:`multipaxos.machines.texts`. Positions count from 0, and a range excludes its end.
+
+A collection object does not notice changes that other objects make to its key. A command must
+therefore create only one such object for each key.
 """
 
 import struct
@@ -39,17 +42,20 @@ T = TypeVar("T")
 
 ELEMENT_BYTES_MAX = 4 * 2**20
 """
-The size limit of a field or a member. It is lower than that of other elements, because the inner
-nodes of the tree hold copies of fields and members. Up to version 7 of the state machine, it
-applies to every element.
+The maximum size in bytes of a hash's field name, or of a member of a set or sorted set.
+
+Other elements may be larger, because only field names and members are copied into the inner nodes
+of the collection's B+ tree. Up to version 7 of the state machine, this limit applies to all
+elements.
 """
 LARGE_BYTES_MAX = 16 * 2**20
 """The size limit of a list's element, and of a value in a hash or a stream."""
 LARGE_JSON_BYTES_MAX = 56 * 2**20
 """
-The size limit of a list's element, or of a value in a hash or a stream, once it is encoded as JSON.
-The tree node that holds the element must fit into a message between servers, and into a line of a
-backup.
+The maximum size in bytes, after JSON encoding, of a list element or of a hash's or stream's value.
+
+The limit ensures that the B+ tree node with the element fits into one message between servers, and
+into one line of a backup file.
 """
 TOO_LARGE = f"ERR an element of a collection has at most {ELEMENT_BYTES_MAX} bytes"
 FAR_TOO_LARGE = (
@@ -74,9 +80,10 @@ ASCII.
 
 SCANNED_CHARACTERS = 2 * 2**20
 """
-The approximate limit on the characters that one call of HSCAN, SSCAN or ZSCAN returns.
+The approximate maximum number of characters that one call of HSCAN, SSCAN or ZSCAN returns.
 
-It is applied by assuming that all elements have the average size, and always allows one element.
+A scan turns this into a number of elements, using their average size. It always allows at least one
+element, however large.
 """
 
 _ESCAPE = "\f"
@@ -91,36 +98,45 @@ _RECORDS_BETWEEN_CHECKS = WORK_BETWEEN_CHECKS // ELEMENT_WORK
 _CHECKSUM = 8
 _SCORE = 16
 _BY_SCORE = "s"
-"""The prefix of the records that order a sorted set by score. It sorts after all checksums."""
+"""
+The prefix of the stored records that list a sorted set's members in the order of their scores.
+
+The set's other records begin with a hexadecimal checksum, so records with this prefix sort last.
+"""
 ABOVE = "\u0100"
-"""A character that sorts after every character in a record. It marks the upper end of a search."""
+"""
+A character that sorts after every character that a stored record can contain.
+
+So ``prefix + ABOVE`` is an upper bound for all records that begin with ``prefix``.
+"""
 _DOUBLE = struct.Struct(">d")
 _FLIPPED = bytes(reversed(range(256)))
 
 
 class RecordReader:
     """
-    The base class for reading a tree's records and converting their texts.
+    The base class for reading a B+ tree's records, and for encoding and decoding the texts in them.
 
-    Its methods add their work to the running command's total, which is limited.
+    A command may use only a limited amount of estimated CPU time. These methods count their cost
+    towards that limit.
     """
 
     _keys: Keyspace
     _tree: Tree
 
     def _records(self, begin: int, end: int) -> list[str]:
-        # The work is recorded first, so that a reply that would be too long is refused before it is
-        # built.
+        # Count the cost against the command's limit before reading the records. A reply that would
+        # be too long is then refused before it is built.
         self._keys.charge(ELEMENT_WORK * max(0, end - begin))
         return self._tree.records(begin, end)
 
     def _spelled(self, text: str, *, is_name: bool = False) -> str:
         """
-        Return *text* in the form that it has in a record.
+        Encode *text* for storage in a record of the B+ tree.
 
-        That is one Latin-1 character for each of its bytes, with the lowest bytes escaped.
-        *is_name* says that the text is a field or a member, which has a lower size limit than other
-        elements.
+        Each byte of the text becomes one Latin-1 character, and the bytes 0 to 12 are escaped.
+        *is_name* says that the text is a hash's field name or a member of a set or sorted set.
+        Those have a lower size limit than other elements.
         """
         if len(text) <= ELEMENT_BYTES_MAX and text.isascii() and text.isprintable():
             self._keys.charge(ELEMENT_WORK + len(text))
@@ -136,11 +152,10 @@ class RecordReader:
 
     def _spelled_large(self, text: str) -> str:
         """
-        Convert a large element to the form that it has in a record.
+        Encode a large element for storage in a record of the B+ tree.
 
-        The work of converting it is added to the total of the whole request (such as a
-        transaction), but not to that of the command. One large element alone could exceed a
-        command's limit.
+        Encoding one large element could alone exceed the CPU time that a single command may use. So
+        the cost counts only towards the limit of the whole request (such as a transaction).
         """
         self._keys.spend(BYTE_WORK * len(text))
         if texts.length_of(text) <= LARGE_BYTES_MAX:
@@ -177,7 +192,7 @@ class Collection(RecordReader, ABC, Generic[T]):
 
     @property
     def characters(self) -> int:
-        """The total length of the collection's records."""
+        """The total number of characters in the text records that store the collection."""
         return self._tree.head.characters
 
     def clear(self) -> None:
@@ -189,15 +204,16 @@ class Collection(RecordReader, ABC, Generic[T]):
         self._tree.clear()
 
     def range(self, begin: int, end: int) -> list[T]:
-        """Return the items from *begin* up to *end*, as far as they exist."""
+        """Return the items at the positions ``begin:end``. As in a slice, *end* may be too high."""
         return self._items(self._records(begin, min(end, len(self))))
 
     def _items(self, records: list[str]) -> list[T]:
         """
         Convert *records* into items.
 
-        Between batches of records, this checks whether the server wants to interrupt the command.
-        ``charge`` normally makes that check, but it was called only once for all these records.
+        A long conversion must stay interruptible. So between batches of records, this checks
+        whether the server wants to abandon the command. (``Keyspace.charge`` normally makes that
+        check, but it was called only once for the whole list of records.)
         """
         items = [*map(self._item, records[:_RECORDS_BETWEEN_CHECKS])]
         while len(items) < len(records):
@@ -221,19 +237,23 @@ class List(Collection[str]):
             yield from self.range(begin, begin + RECORDS_MAX)
 
     def __reversed__(self) -> Iterator[str]:
-        """Yield the elements from the last on."""
+        """Yield the elements in reverse order."""
         for end in range(len(self), 0, -RECORDS_MAX):
             yield from reversed(self.range(max(0, end - RECORDS_MAX), end))
 
     def splice(self, begin: int, end: int, elements: Iterable[str] = ()) -> None:
-        """Replace the elements from *begin* up to *end*, as far as they exist, with *elements*."""
+        """
+        Replace the elements at the positions ``begin:end`` with *elements*.
+
+        As in a slice, the positions may lie beyond the end of the list.
+        """
         count = self._tree.head.records
         if not begin <= end <= count:
             begin, end = min(begin, count), min(max(begin, end), count)
         self._tree.splice(begin, end, [*map(self._spelled, elements)])
 
     def take(self, begin: int, end: int) -> list[str]:
-        """Remove the elements from *begin* up to *end*, which must exist, and return them."""
+        """Remove and return the elements at ``begin:end``. The range must lie within the list."""
         self._keys.charge(ELEMENT_WORK * (end - begin))
         return [*map(self._value, self._tree.splice(begin, end, ()))]
 
@@ -250,15 +270,15 @@ class _Named(Collection[T]):
     """
 
     def remove(self, members: Iterable[str]) -> int:
-        """Remove these fields or *members*; return how many there were."""
+        """Remove the given members (or fields, in a hash); return how many were removed."""
         return len(self._tree.merge(dict.fromkeys(map(self._name, members))))
 
     def scan(self, cursor: int, count: int) -> tuple[int, list[T]]:
         """
-        Return the next cursor (0 at the end) and about *count* items, starting at *cursor*.
+        Continue a scan at *cursor*; return the next cursor (0 at the end) and about *count* items.
 
-        A cursor is a checksum, and the order of checksums never changes. So a scan finds each item
-        that exists throughout, and only once.
+        Items are stored in the order of their checksums, which never change, and a cursor is such a
+        checksum. So an item that exists during the whole scan is returned exactly once.
         """
         tree, total = self._tree, len(self)
         begin = min(total, tree.below(f"{cursor:08x}"))
@@ -274,7 +294,7 @@ class _Named(Collection[T]):
         return cursor, self._items(self._records(begin, end))
 
     def all(self) -> list[T]:
-        """Return the items of a set or a hash, in the order of their bytes."""
+        """Return all items of a set or a hash, sorted bytewise by member or field."""
         self._keys.charge(ELEMENT_WORK * len(self))
         records = sorted(self._records(0, len(self)), key=lambda record: record[_CHECKSUM:])
         return self._items(records)
@@ -371,7 +391,7 @@ class SortedSet(_Named[tuple[str, float]]):
 
     @override
     def remove(self, members: Iterable[str]) -> int:
-        """Remove *members*; return how many there were."""
+        """Remove *members*; return how many of them were in the set."""
         old = self._tree.merge(dict.fromkeys(map(self._name, members)), is_last=False)
         return len(self._tree.merge(dict.fromkeys(map(_by_score, old.values()))))
 
@@ -389,7 +409,11 @@ def _escaped(spelled: str) -> str:
 
 
 def _by_score(record: str) -> str:
-    """Convert a member's *record* from its form with a checksum to the form that sorts by score."""
+    """
+    Convert a sorted set's *record* into the form that sorts by score.
+
+    That is, turn ``checksum member TAB score`` into ``"s" score member``.
+    """
     return f"{_BY_SCORE}{record[-_SCORE:]}{record[_CHECKSUM : -_SCORE - 1]}"
 
 

@@ -1,28 +1,29 @@
 """
-Searches and changes a leaf of a collection's B+ tree.
+Searches and changes a leaf of a collection's B+ tree. A leaf is one string with a record per line.
 
-A leaf is one string, in which line feeds separate its *records*. A record's *name* is its sort key:
-the part before its first tab. Splitting the whole leaf into records would take longer than the rest
-of a command. So these functions search the string itself, and cut it only where it changes.
+A record's *name* is its sort key: the part before its first tab. Splitting the whole leaf into
+records would take longer than the rest of a command. So these functions search the string directly,
+and split it only around the records that change.
 """
 
 from collections.abc import Iterable, Mapping
 
 TAB = "\t"
 """
-The character that ends the name of a record.
+The character that ends a record's name, which is the key by which records are sorted.
 
-It sorts before every other character in a record, so records sort as their names do.
+A tab sorts before every other character in a record, so comparing whole records gives the same
+order as comparing their names.
 """
 
 
 def cut(text: str, count: int, begin: int, end: int) -> tuple[list[str], int]:
     r"""
-    Split the leaf *text*, which has *count* records, only as far as needed.
+    Split the leaf *text* just enough to separate the records at the positions ``begin:end``.
 
-    Each record at the positions from *begin* up to *end* becomes a piece of its own, while others
-    may stay joined. Return the pieces, and the index of the piece that holds the first of those
-    records.
+    *count* is the number of records in the leaf. Each record in the range becomes a string of its
+    own, while the other records may stay joined. Return the list of strings, and the index in that
+    list of the record at the position *begin*.
 
     >>> cut("a\nb\nc\nd", 4, 0, 1), cut("a\nb\nc\nd", 4, 2, 3)
     ((['a', 'b\nc\nd'], 0), (['a\nb', 'c', 'd'], 1))
@@ -36,12 +37,13 @@ def cut(text: str, count: int, begin: int, end: int) -> tuple[list[str], int]:
 
 def seek(text: str, name: str, low: int = 0, *, is_likely: bool = False) -> int:
     r"""
-    Return the offset of the first record in the sorted leaf *text* that is not below *name*.
+    Return the offset in the sorted leaf *text* of the first record whose sort key is >= *name*.
 
-    The search starts at the offset *low*. If all records are below *name*, return the offset at
-    which a further one would begin. *is_likely* says that a record with this name probably exists.
-    A plain substring search is then tried first, which takes a third of the time of the binary
-    search.
+    The search starts at the offset *low*. If there is no such record, return the offset at which an
+    appended record would begin.
+
+    *is_likely* says that a record with the key *name* probably exists. A plain substring search is
+    then tried first, because it takes a third of the time of the binary search.
 
     >>> seek("a\nc", "b"), seek("a\nc", "d")
     (2, 4)
@@ -61,7 +63,7 @@ def seek(text: str, name: str, low: int = 0, *, is_likely: bool = False) -> int:
 
 
 def record_at(text: str, begin: int, name: str) -> str | None:
-    """Return the record that starts at the offset *begin* of *text*, if it has this *name*."""
+    """Return the record at the offset *begin* of *text* if its sort key is *name*, else None."""
     if not text.startswith(name, begin):
         return None
     end = text.find("\n", begin)
@@ -73,11 +75,15 @@ def merged(
     text: str, names: Iterable[str], records: Mapping[str, str | None], found: dict[str, str]
 ) -> tuple[list[str], int, list[str]]:
     """
-    Insert, replace or delete the records with the sorted *names* in the leaf *text*.
+    Insert, replace or delete records in the leaf *text*.
 
-    *records* has the new record for each name, or None to delete it. The old records are added to
-    *found*. Return the pieces of the new text, the change in its number of records, and a list that
-    describes the changes, from which the caller updates the collection's checksum.
+    *names* lists the sort keys of the records to change, in ascending order. *records* maps each
+    key to its new record, or to None for a deletion. Each old record with one of these keys is
+    added to *found*. Return three things:
+
+    - the strings that form the new leaf when they are joined with line feeds;
+    - the net change in the number of records;
+    - a list that describes the changes, from which the caller updates the collection's checksum.
     """
     pieces, change = [], []
     kept = begin = added = 0

@@ -1,14 +1,15 @@
 """
 A HyperLogLog in the string format of Redis, so that its value can be exchanged with Redis.
 
-An element's hash chooses one of 16,384 *registers*, which keeps the highest *rank* that it has
-seen. The rank is one more than the number of zeros at the low end of the hash's remaining bits
-(Flajolet et al., HyperLogLog, 2007). The string begins with a header:
+A HyperLogLog has 16,384 *registers*, each holding a small number. The low 14 bits of an element's
+hash choose a register. The other bits give the element's *rank*: their number of trailing zeros,
+plus one. Each register keeps the highest rank of its elements (Flajolet et al., HyperLogLog, 2007).
+The string begins with a header:
 
     HYLL, a byte for the encoding, three unused bytes, and the cached count in eight bytes
 
-The *dense* encoding then has six bits for each register. The *sparse* one has *opcodes*, each for a
-run of equal registers:
+In the *dense* encoding, the header is followed by six bits for each register. In the *sparse*
+encoding, it is followed by *opcodes*, each of which describes a run of equal registers:
 
     00llllll             1 to 64 registers that are zero
     01llllll llllllll    1 to 16,384 registers that are zero
@@ -50,9 +51,10 @@ _OPCODE = re.compile(rb"[\x40-\x7f].|.", re.DOTALL)
 EMPTY = _SPARSE.ljust(HEADER_BYTES, b"\0") + b"\x7f\xff"
 """The string of a HyperLogLog without elements."""
 
-# The dense encoding is converted with base64, which is quick. Base64 also cuts bytes into groups of
-# six bits, but begins with the highest bits instead of the lowest. So it is applied to the reversed
-# bytes, and these tables then translate between its digits and the numbers 0 to 63.
+# The dense encoding packs each register into six bits. Base64 also cuts bytes into groups of six
+# bits, and is quick, so it is used to unpack and pack the registers. It takes the highest bits
+# first, whereas Redis takes the lowest, so the bytes are reversed beforehand. These tables
+# translate between the base64 digits and the numbers 0 to 63.
 _DIGITS = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 _FROM_DIGITS = bytes.maketrans(_DIGITS, bytes(range(64)))
 _TO_DIGITS = bytes.maketrans(bytes(range(64)), _DIGITS)
@@ -93,7 +95,11 @@ class Sketch:
         self._size = len(string)
         self._opcodes: list[bytes] = _OPCODE.findall(body) if len(body) <= 2 * REGISTERS else []
         self._ends = [*accumulate(map(_length_of, self._opcodes))]
-        """For each opcode, the index of the first register after its run."""
+        """
+        For each opcode of the sparse encoding, the index at which its registers end (exclusive).
+
+        An opcode describes a run of consecutive registers that have the same value.
+        """
         if self._ends[-1:] != [REGISTERS]:
             raise FailedError(CORRUPT)
 
@@ -116,7 +122,7 @@ class Sketch:
         self._dense = bytearray(registers)
 
     def raise_to(self, index: int, rank: int) -> bool:
-        """Give the register at *index* at least this *rank*; return whether it was lower."""
+        """Set the register at *index* to *rank* if that is higher; return whether it changed."""
         if self._dense is not None:
             is_lower = self._dense[index] < rank
             if is_lower:
@@ -133,10 +139,11 @@ class Sketch:
 
     def _split(self, place: int, index: int, rank: int) -> bool:
         """
-        Set the register *index* to *rank*, by splitting the run of the opcode at *place*.
+        Set the register at *index* to the value *rank*, in the sparse encoding.
 
-        Return False, and change nothing, if the string would become too long for the sparse
-        encoding.
+        In that encoding, each opcode describes a run of equal registers. *place* is the position of
+        the opcode that covers the register, and that opcode is split into up to three. Return
+        False, and change nothing, if the string would become too long for the sparse encoding.
         """
         old, end = self._opcodes[place], self._ends[place]
         (old_rank,), begin = _rank_of(old), end - _length_of(old)
@@ -151,9 +158,10 @@ class Sketch:
 
     def _join_runs(self, place: int) -> None:
         """
-        Merge neighbouring runs of equal rank, from the opcode at *place* on.
+        Merge neighbouring opcodes of the sparse encoding if their registers have the same value.
 
-        This stops after five steps as Redis does, so that both produce the same bytes.
+        The search begins at the position *place*. Like Redis, it stops after five steps, so that
+        the resulting bytes are the same as in Redis.
         """
         for _ in range(5):
             pair = self._opcodes[place : place + 2]
@@ -185,7 +193,7 @@ def _length_of(opcode: bytes) -> int:
 
 @cache
 def _rank_of(opcode: bytes) -> bytes:
-    """Return the rank of the run of *opcode*, as a byte."""
+    """Return the value of the registers that the sparse *opcode* describes, as one byte."""
     return bytes([(opcode[0] >> 2) % SPARSE_RANK_MAX + 1 if opcode[0] & _RANKED else 0])
 
 
@@ -198,7 +206,12 @@ _ALPHA = 0.7213475204444817
 
 
 def index_and_rank(element: bytes) -> tuple[int, int]:
-    """Hash *element* with Austin Appleby's MurmurHash64A; return its register's index and rank."""
+    """
+    Return the index of the register that *element* belongs to, and the element's rank.
+
+    Both come from the element's hash (Austin Appleby's MurmurHash64A). The low bits are the index.
+    The rank is the number of trailing zeros in the remaining bits, plus one.
+    """
     whole_words = len(element) // 8 * 8
     state = _SEED ^ (len(element) * _MULTIPLIER & _MASK)
     for (word,) in iter_unpack("<Q", element[:whole_words]):
@@ -213,13 +226,15 @@ def index_and_rank(element: bytes) -> tuple[int, int]:
 
 def union(registers: bytes, others: bytes) -> bytes:
     """
-    Return the higher of the two ranks for each register.
+    Merge the registers of two HyperLogLogs, keeping the higher value of each register.
 
-    Both strings are read as long integers, so that a few operations compare all registers at once.
+    Each argument has one byte for each register. Both are read as long integers, so that a few
+    operations compare all registers at once.
     """
     ours, theirs = int.from_bytes(registers), int.from_bytes(others)
-    # A rank is below 128, so the high bit of its byte is free. Set that bit in each of our bytes
-    # and subtract theirs: the bit survives exactly where our rank is at least as high.
+    # A register's value is below 128, so the high bit of its byte is free. Set that bit in each
+    # byte of `ours`, and subtract `theirs`. The bit stays set in exactly those bytes where `ours`
+    # is at least as high as `theirs`.
     kept = ((ours | _HIGH_BITS) - theirs) & _HIGH_BITS
     return (theirs ^ ((ours ^ theirs) & (kept - (kept >> 7)))).to_bytes(REGISTERS)
 
@@ -241,7 +256,7 @@ def estimate(registers: bytes) -> int:
 
 
 def _sigma(share: float) -> float:
-    """Return the correction for the *share* of registers that are zero."""
+    """Compute sigma from Ertl's estimator. *share* is the fraction of registers that are zero."""
     if share == 1:
         return inf
     total, before, weight = share, None, 1.0
@@ -253,7 +268,7 @@ def _sigma(share: float) -> float:
 
 
 def _tau(share: float) -> float:
-    """Return the correction for the *share* of registers that are below the highest rank."""
+    """Compute tau from Ertl's estimator. *share* is the fraction of registers below RANK_MAX."""
     if share in (0, 1):
         return 0
     total, before, weight = 1 - share, None, 1.0

@@ -1,16 +1,16 @@
 """
-A Redis stream as commands see it.
+The class through which commands read and change a Redis stream, which is stored in a B+ tree.
 
-It is stored in a sorted B+ tree (``tree.py``) of *records*. A record is one line of text, whose
-fields are separated by tabs:
+The tree (``tree.py``) holds sorted *records*. A record is one line of text. In this table of the
+records, a quoted letter is a literal, and a comma stands for a tab:
 
-    ...                                         the records of its groups (``groups.py``)
+    ...                                         the consumer groups (see ``groups.py``)
     "x" id, field, value, field, value ...      an entry
-    "z", length, last id, added, deleted id     its counters, which even an empty stream has
+    "z", length, last id, added, deleted id     the counters, which even an empty stream has
 
-The counters come last, so a new entry usually changes only the one leaf that also holds them. An id
-is one number of 128 bits, with the milliseconds in the high half and the sequence number in the low
-half. It is written in hexadecimal digits.
+The counters come last, next to the newest entry, so adding an entry usually changes only one leaf.
+An id is one number of 128 bits, written in hexadecimal. Its high half holds the milliseconds, and
+its low half the sequence number.
 """
 
 from collections.abc import Iterable, Sequence
@@ -42,9 +42,10 @@ The work, in estimated nanoseconds, of putting a stream entry into a reply, apar
 """
 BESIDE_LARGE_BYTES_MAX = 2**20
 """
-The size limit of the rest of a stream entry that has one value above ELEMENT_BYTES_MAX.
+The maximum total bytes of a stream entry's other fields and values, if one value is very large.
 
-The limit ensures that one command can still read the whole entry.
+A value is very large if it exceeds ELEMENT_BYTES_MAX. The limit on the others ensures that one
+command can still read the whole entry.
 """
 ENTRY_TOO_LARGE = (
     f"ERR an entry of a stream has at most {ELEMENT_BYTES_MAX} bytes, or one larger value and "
@@ -52,9 +53,10 @@ ENTRY_TOO_LARGE = (
 )
 REFILL_RECORDS_MIN = 10_000
 """
-The number of removed records above which the tree may be rebuilt from the records that stay.
+The number of records that a removal must exceed for the stream's B+ tree to be rebuilt.
 
-If few records stay, rebuilding is quicker than removing records leaf by leaf.
+Even then, the tree is rebuilt only if comparatively few records remain. Building a new tree from
+those is quicker than removing the others leaf by leaf.
 """
 
 StreamEntry: TypeAlias = tuple[int, tuple[str, ...]]
@@ -162,7 +164,11 @@ class Stream(Collection[StreamEntry]):
     # -- changing ----------------------------------------------------------------------------------
 
     def save(self, records: dict[str, str] | None = None) -> None:
-        """Store the counters together with any further *records*. This creates a missing stream."""
+        """
+        Store the stream's counters, such as its length and last id, in its B+ tree.
+
+        Any *records* given are stored in the same step. The stream is created if it does not exist.
+        """
         record = f"{_COUNTERS}\t{self._length}\t{self.last_id:x}\t{self.added}\t{self.deleted_id:x}"
         if not self.exists:
             self._tree.touch()
@@ -181,7 +187,7 @@ class Stream(Collection[StreamEntry]):
         self.save({name: record})
 
     def remove(self, ids: Iterable[int]) -> int:
-        """Remove the entries with these *ids*; return how many there were."""
+        """Remove the entries with these *ids*; return how many were removed."""
         gone = self._tree.merge({_ENTRY + digits_of(one): None for one in ids})
         if gone:
             self._length -= len(gone)

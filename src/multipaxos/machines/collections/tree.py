@@ -1,15 +1,17 @@
 """
-The counted B+ tree that stores every type of collection.
+The counted B+ tree that stores a collection of any type as *records* (lines of text).
 
-Its items are *records*, each of which is one line of text. Its nodes are *pages*, which are hidden
-entries of the state. The *head*, which is stored under the collection's key, refers to the root
-page, or holds the only leaf itself: see :mod:`multipaxos.machines.keyspace.pages`.
+The tree's nodes are called *pages*. Each page is stored under a key of its own, which clients
+cannot see. The collection's own key holds the *head*, a short text that refers to the root page. A
+tree with only one leaf has no pages, because that leaf is stored inside the head. See
+:mod:`multipaxos.machines.keyspace.pages`.
 
-A branch knows how many records lie under each child, so a record is found by its position (Tatham,
-Counted B-Trees, 2004). If the records are sorted, one is also found by its *name*: the part before
-its first tab. A page is split when it is too large, and freed when it is empty. Pages are never
-merged, and the tree still stays shallow (Sen and Tarjan, Deletion Without Rebalancing in Multiway
-Search Trees, 2009).
+A *branch* (an inner node) knows how many records lie under each child, so a record can be found by
+its position (Tatham, Counted B-Trees, 2004). If the records are sorted, a record can also be found
+by its *name*: the part before its first tab.
+
+A page is split when it is too large, and freed when it is empty. Pages are never merged, yet the
+tree stays shallow (Sen and Tarjan, Deletion Without Rebalancing in Multiway Search Trees, 2009).
 """
 
 from bisect import bisect_left, bisect_right
@@ -29,13 +31,11 @@ from multipaxos.machines.state_machine import FailedError
 RECORDS_MAX = 128
 """The maximum number of records in a leaf."""
 LEAF_CHARACTERS_MAX = 4096
-"""The maximum length of a leaf, unless it has only one record."""
+"""The maximum number of characters in a leaf. A leaf with only one record may be longer."""
 CHILDREN_MAX = 256
 BOUNDS_CHARACTERS_MAX = 32 * 1024
 CHILDREN_FEW = 3
-"""
-The number of children up to which a branch (an inner node) is never split, however large it is.
-"""
+"""An inner node with at most this many children is never split, however many bytes it takes."""
 DIGEST_BYTES = 16
 LIST = "list"
 """The only type of collection whose records are not sorted."""
@@ -45,11 +45,13 @@ SEARCH_WORK = 8000
 CHANGE_WORK = 20_000
 """The work, in estimated nanoseconds, of replacing a leaf and the branches above it."""
 RECORD_WORK = 1500
-"""The work, in estimated nanoseconds, of finding a record by name within its leaf."""
+"""The work, in estimated nanoseconds, of finding a record by its sort key within a leaf."""
 WIDE_HEAD_WORK = 15
 """
-The work, in estimated nanoseconds, of measuring and hashing one character of a long head that is
-not ASCII.
+The extra work, in estimated nanoseconds per character, of changing a long non-ASCII root leaf.
+
+A tree's only leaf is stored in the value of the collection's key (the *head*). That value must be
+measured and hashed when it changes, which is slow if it is not ASCII.
 """
 
 _Path: TypeAlias = list[tuple[str, Any, int]]
@@ -60,23 +62,31 @@ Each item has the branch's key, the branch, and the index of the child that the 
 """
 _Leaf: TypeAlias = tuple[_Path, str, str, int]
 """
-A leaf that was found: the path to it, its key (empty if it is stored in the head), its text, and
-its number of records.
+A leaf that a search has found: the path to it, its key, its text, and its number of records.
+
+The key is empty for a tree's only leaf, which is stored directly under the collection's key.
 """
 _Part: TypeAlias = tuple[Page, int, str]
-"""A page that is not stored yet, the number of records under it, and their lower bound."""
+"""
+A new tree node that is not stored yet.
+
+The tuple holds the node, the number of records under it, and a lower bound on their sort keys.
+"""
 
 
 class Tree:
     """
-    The tree of the collection at *key*. Nothing else may change the key while the tree is open.
+    The B+ tree of the collection at *key*.
 
-    Whatever changes the size of the state is written at once, so that the size can be checked
-    against the quota after each command.
+    While this object is in use, nothing else may change that key.
 
-    Writing the head and the branches' counts of records is deferred to the end of a method call,
-    because one call may change them many times. If the keyspace keeps trees open for a series of
-    commands (``open_trees``), it is deferred further, until :meth:`store` is called.
+    A change that alters the size of the stored data is written to the keyspace at once, so that the
+    database's size limit can be checked after each command.
+
+    Two other kinds of write are deferred to the end of a method call, because one call may repeat
+    them many times: the record counts in inner nodes, and the tree's header (its *head*). If the
+    keyspace caches trees across a series of commands (``open_trees``), these writes are deferred
+    further, until :meth:`store` is called.
     """
 
     __slots__ = ("_expiry", "_key", "_keys", "_recounted", "_stored_length", "_text", "head")
@@ -89,24 +99,31 @@ class Tree:
         """
         self._keys, self._key = keys, key
         self._recounted: dict[str, tuple[tuple[str, ...], list[int], tuple[str, ...]]] = {}
-        """The branches whose counts have changed and are not stored yet, by key."""
+        """The inner nodes whose record counts have changed but are not stored yet, by node key."""
         self._expiry: Expiry = ()
         """The expiry that the key had when the tree was opened."""
         text = entry = keys.entry(key)
         if isinstance(text, tuple):
             text, self._expiry = text_at(keys.time, text), keys.expiry(key)
-        # If the key has a stamp (a version id), use 0, so that the first change stores the head at
-        # once. That change removes the stamp, which alters the size of the state.
+        # The stored value may carry a version id (a "stamp"), which the first change removes. That
+        # alters the size of the stored data, so the change must be written at once. Setting the
+        # length to 0 forces that write.
         self._stored_length = len(text) if text and (text is entry or not stamp_of(entry)) else 0
         """
-        The length of the head's text in the keyspace; 0 if the next head must be stored at once.
+        The length of the tree's header (its *head*) as it is currently stored under the key.
+
+        It is 0 if the next change must store the header at once, whatever its new length.
         """
         if text is not None and not text.startswith(f"{HEAD}{kind} "):
             raise FailedError(WRONG_TYPE)
         self._text = text or ""
-        """The current head as text, which may not be stored yet; empty if there are no records."""
+        """
+        The text of the tree's header (its *head*); empty if the tree has no records.
+
+        This text may be newer than the one that is stored under the collection's key.
+        """
         self.head = Head.parse(text) if text else Head(kind)
-        """The current head, with the number of records and the key of the root page."""
+        """The tree's current header, with the number of records and the key of the root node."""
 
     def clear(self) -> None:
         """
@@ -120,17 +137,17 @@ class Tree:
 
     def touch(self) -> None:
         """
-        Count the key as written, for WATCH.
+        Mark the key as modified, so that a WATCH on the key aborts its transaction.
 
-        The tree does this by itself whenever a record changes, except in a stream. So call it for
-        changes to a stream, and for writes that change no record.
+        The tree does this by itself whenever a record changes, unless it holds a stream. So call
+        this method for changes to a stream, and for writes that change no record.
         """
         self._keys.touch(self._key)
 
     # -- by position -------------------------------------------------------------------------------
 
     def records(self, begin: int, end: int) -> list[str]:
-        """Return the records from *begin* up to *end*, which must exist."""
+        """Return the records at the positions ``begin:end``. All those positions must exist."""
         found: list[str] = []
         while begin < end:
             (_, _, text, count), place = self._leaf_at(begin)
@@ -166,7 +183,7 @@ class Tree:
         """
         Return the leaf with the record at *position*, and that record's index in the leaf.
 
-        A position at the end gives the last leaf.
+        If *position* is just past the last record, the last leaf is returned.
         """
         keys, recounted, head = self._keys, self._recounted, self.head
         path: _Path = []
@@ -191,12 +208,12 @@ class Tree:
     # -- by name -----------------------------------------------------------------------------------
 
     def get(self, name: str) -> str | None:
-        """Return the record that has *name*, if any."""
+        """Return the record whose sort key is *name*; None if there is none."""
         text = self._leaf_for(name)[2]
         return record_at(text, seek(text, name, is_likely=True), name)
 
     def below(self, name: str) -> int:
-        """Return how many records have a lower name."""
+        """Return how many records have a sort key that is less than *name*."""
         path, _, text, count = self._leaf_for(name)
         before: int = sum(sum(counts[:place]) for _, (_, counts, _), place in path)
         begin = seek(text, name)
@@ -204,11 +221,13 @@ class Tree:
 
     def merge(self, records: Mapping[str, str | None], *, is_last: bool = True) -> dict[str, str]:
         """
-        Insert, replace or delete records by name, and return the old records by name.
+        Insert, replace or delete records, which are identified by their sort keys.
 
-        *records* has the new record for each name, or None to delete it. If *is_last* is false,
-        storing the head and the branches' counts is left to the next merge, which must follow at
-        once.
+        *records* maps each sort key to its new record, or to None for a deletion. Return a dict
+        with the previous record of each of these sort keys that already existed.
+
+        Pass ``is_last=False`` only if another merge follows at once. Storing the tree's header and
+        the record counts of its inner nodes is then left to that merge.
         """
         self._keys.charge(RECORD_WORK * len(records))
         names = sorted(records) if len(records) <= PIECE_WORDS else sorted_in_pieces(records)
@@ -226,14 +245,14 @@ class Tree:
         return found
 
     def _leaf_for(self, name: str) -> _Leaf:
-        """Return the leaf in which *name* belongs."""
+        """Return the leaf in which a record with the sort key *name* belongs."""
         keys, recounted, head = self._keys, self._recounted, self.head
         path: _Path = []
         key, count = head.root, head.records
         page: Any = (recounted.get(key) or keys.page(key)) if key else leaf_in(self._text)
         while type(page) is not str:
-            # The first child also takes all names below its own lower bound, so the search skips
-            # that bound.
+            # page[2] has a lower bound for each child. A name that is below all bounds belongs to
+            # the first child, so the search ignores the first bound.
             place = bisect_right(page[2], name, 1) - 1
             path.append((key, page, place))
             key, count = page[0][place], page[1][place]
@@ -245,10 +264,10 @@ class Tree:
 
     def _replace(self, leaf: _Leaf, pieces: list[str], added: int, change: list[str]) -> None:
         """
-        Replace the text of *leaf* with the records in *pieces*, and update the pages above it.
+        Replace the text of *leaf* with the records in *pieces*, and update the nodes above it.
 
-        *added* is the change in the leaf's number of records. *change* describes what has changed,
-        and is hashed into the head's ``digest``.
+        *added* is the net change in the leaf's number of records. *change* describes the edit, and
+        is hashed into ``head.digest``, the running checksum of the collection.
         """
         keys, head, recounted = self._keys, self.head, self._recounted
         path, key, old, count = leaf
@@ -291,7 +310,7 @@ class Tree:
             self._keys.open_trees[self._key] = self
 
     def store(self) -> None:
-        """Store the head and the counts of branches, if their changes were deferred."""
+        """Write any deferred changes: the record counts of inner nodes, and the tree's header."""
         if self._recounted:
             self._store_counts()
             self._store_head()
@@ -307,12 +326,13 @@ class Tree:
 
     def _make_fit(self, path: _Path, key: str, parts: list[_Part]) -> tuple[str, Page]:
         """
-        Replace the page *key* with the new pages *parts*, which may be none or several.
+        Replace the tree node stored under *key* with any number of new nodes, given in *parts*.
 
-        This changes the parent branch, which may have to be split or removed in turn, and so on up
-        *path*. The process ends when a single page replaces a single page. Return the new page,
-        which is not stored yet, with its key. Afterwards, *path* holds only the branches above that
-        page.
+        Unless there is exactly one new node, the parent changes too. The parent may then have to be
+        split or removed, and so on up *path*, until one node is replaced by exactly one node.
+
+        Return the key and the new content of that last node, which the caller must store.
+        Afterwards, *path* holds only that node's ancestors.
         """
         keys = self._keys
         while len(parts) != 1:
@@ -336,11 +356,11 @@ class Tree:
 
     def _put_root(self, key: str, page: Page) -> tuple[str, str]:
         """
-        Make *page* the root; its *key* is empty if it is new.
+        Make the node *page* the root of the tree. *key* is the node's key, or empty for a new node.
 
-        A root with a single child is replaced by that child. Return ``(key, "")`` with the key of
-        the root page. If only one leaf is left, return ``("", leaf)``, because the head stores that
-        leaf.
+        A root with a single child is replaced by that child. If the resulting root is an inner
+        node, store it and return ``(its key, "")``. If it is a leaf, return ``("", the leaf)``: a
+        tree's only leaf has no key of its own, and is stored under the collection's key.
         """
         keys = self._keys
         while not isinstance(page, str):
@@ -404,9 +424,10 @@ def _branches(branch: Branch) -> Iterator[_Part]:
 
 def _fitting(path: _Path, names: list[str], begin: int) -> int:
     """
-    Return the index of the first name, from *begin* on, that belongs in a later leaf.
+    Return the index of the first sort key in *names* that belongs after the current leaf.
 
-    *names* are sorted, and *path* leads to the current leaf.
+    *path* leads to the current leaf. *names* must be sorted, and is searched from the index
+    *begin*. If all remaining sort keys belong in the current leaf, the result is ``len(names)``.
     """
     for _, (_, _, bounds), place in reversed(path):
         if place + 1 < len(bounds):
@@ -415,7 +436,8 @@ def _fitting(path: _Path, names: list[str], begin: int) -> int:
 
 
 def _digest(head: str, change: list[str]) -> str:
-    # The old head may itself contain line feeds, so its length is included to show where it ends.
+    # Line feeds separate the hashed parts, but `head` may itself contain line feeds. So its length
+    # is hashed too, to show where it ends.
     data = f"{len(head)}\n{head}\n"
     if sum(map(len, change)) <= PIECE_CHARACTERS:
         return blake2b((data + "\n".join(change)).encode(), digest_size=DIGEST_BYTES).hexdigest()

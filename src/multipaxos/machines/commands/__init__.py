@@ -1,1 +1,1 @@
-"""The commands of the built-in machines, by type. ``table`` collects them."""
+"""The commands of the built-in state machines, grouped by data type. ``table.py`` collects them."""

@@ -21,7 +21,11 @@ from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 SCAN_COUNT = 10
 """The approximate number of keys that a SCAN returns by default."""
 SCAN_STEPS_MAX = 64
-"""The maximum number of calls that a full SCAN takes. Each call may have to visit all keys."""
+"""
+The maximum number of calls that a full SCAN takes.
+
+The number is limited because every single call may have to visit all keys.
+"""
 CURSORS = 2**32
 """
 The number of possible cursors. SCAN visits keys in the order of their checksums, and a cursor is
@@ -51,8 +55,8 @@ def _sorted(keys: Keyspace, groups: Iterable[list[str]]) -> Steps[tuple[str, ...
 
 def _of_kind(keys: Keyspace, kind: str, groups: Iterator[list[str]]) -> Iterator[list[str]]:
     if not keys.coding.heads:
-        # This old version of the state machine has only strings. So a search for another type finds
-        # nothing, and no key need be visited.
+        # The cluster runs an old version of the state machine, which stores only strings. A search
+        # for any other type finds nothing, so it need not visit the keys.
         return groups if kind == STRING else iter(())
     return ([key for key in some if keys.kind(key) == kind] for some in groups)
 
@@ -111,7 +115,11 @@ def _scan(
 
 @reads("RANDOMKEY [draw]")
 def _any_key(keys: Keyspace, draw: int = 0) -> Steps[Result]:
-    """Pick a key by *draw*, a random number in the command, so that all servers pick the same."""
+    """
+    Return a random key; None if the database is empty.
+
+    The random number *draw* is part of the replicated command, so all servers pick the same key.
+    """
     nearest: list[tuple[int, str]] = []
     for some in keys.matching("*"):
         nearest += [(crc32(key.encode()) ^ draw, key) for key in some]

@@ -30,7 +30,7 @@ class Field(NamedTuple):
 
     @property
     def span(self) -> slice:
-        """The bytes of the string that hold its bits."""
+        """The slice of the string's bytes that contains the field."""
         return slice(self.offset // 8, (self.offset + self.width + 7) // 8)
 
     def read(self, string: bytearray) -> int:
@@ -50,9 +50,10 @@ class Field(NamedTuple):
 
     def fitted(self, number: int, overflow: str) -> int | None:
         """
-        Return *number* as the field can hold it, under the OVERFLOW mode *overflow*.
+        Return *number*, wrapped around or clamped so that it fits into the field.
 
-        Return None if it does not fit and the mode is FAIL.
+        *overflow* is BITFIELD's OVERFLOW mode. In the mode FAIL, return None if the number does not
+        fit.
         """
         if overflow == "SAT":
             return max(self.least, min(number, self.least + (1 << self.width) - 1))
@@ -79,7 +80,7 @@ def _encoding(word: str) -> tuple[int, int]:
 
 
 def _field(encoding: tuple[int, int], position: str) -> Field:
-    """Return the field at *position*, which is in bits, or in field widths after a ``#``."""
+    """Return the field at *position*: a bit offset, or ``#n`` for n times the field's width."""
     unit = encoding[0] if position.startswith("#") else 1
     return Field(*encoding, offset_in(position.removeprefix("#"), unit))
 

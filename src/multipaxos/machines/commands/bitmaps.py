@@ -12,8 +12,9 @@ from multipaxos.machines.state_machine import FailedError, Result
 
 BYTE_WORK = 2
 """
-The work, in estimated nanoseconds, of converting one byte to or from a long integer, including the
-operation on it.
+The work, in estimated nanoseconds, of processing one byte of a bitmap.
+
+It covers converting the byte to or from a long integer, and the bit operation itself.
 """
 OPERAND_WORK = 1500
 """The work, in estimated nanoseconds, of looking up an operand of BITOP, however short it is."""
@@ -25,7 +26,7 @@ reads, writes = COMMANDS.reads, COMMANDS.writes
 
 
 def _bit(error: str, parse: Callable[[str], int | None]) -> Callable[[str], int]:
-    """Return a converter for an argument that must be 0 or 1, and fails with *error* otherwise."""
+    """Return a parser that accepts only 0 or 1. *error* is its error message for other input."""
 
     def checked(word: str) -> int:
         if parse(word) not in (0, 1):
@@ -61,7 +62,7 @@ def _set(keys: Keyspace, key: str, offset: int, bit: int) -> Result:
 
 
 def _offsets(keys: Keyspace, given: Given) -> range:
-    """Return the offsets of the bits in the range that the parsed arguments *given* select."""
+    """Return the bit offsets that a command's range covers. *given* holds the parsed arguments."""
     unit = 1 if "BIT" in given else 8
     length = 8 * keys.length(given["key"]) // unit
     # A negative index counts from the end. As in GETRANGE, one that reaches too far back becomes 0.
@@ -71,7 +72,7 @@ def _offsets(keys: Keyspace, given: Given) -> range:
 
 
 def _bits_at(keys: Keyspace, key: str, offsets: range) -> int:
-    """Return the bits at these *offsets* as an integer, whose lowest bit is the last of them."""
+    """Return the bits at these *offsets* as one integer. The last offset gives its lowest bit."""
     keys.spend(2 * BYTE_WORK * len(offsets) // 8)
     part = keys.read(key, offsets.start // 8, (offsets.stop + 7) // 8)
     return int.from_bytes(part) >> (-offsets.stop % 8) & ((1 << len(offsets)) - 1)
@@ -98,7 +99,8 @@ def _find(keys: Keyspace, given: Given) -> Result:
     matches = _bits_at(keys, key, offsets)
     if seeks_zero:
         matches ^= (1 << len(offsets)) - 1
-    # Unless the range has an end, the string counts as continuing with zeros.
+    # If the command gave no end index, the string is treated as if zeros followed it. A search for
+    # 0 that finds nothing then returns the first offset after the string.
     is_found = matches or (offsets and seeks_zero and "end" not in given)
     return offsets.stop - matches.bit_length() if is_found else -1
 

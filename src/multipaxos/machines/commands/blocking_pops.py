@@ -1,8 +1,9 @@
 """
-The blocking pops as the state machine runs them: they never wait, but return None at once.
+The state machine's part of blocking pops such as BLPOP: it tries once, and never waits.
 
-In a transaction or a script they never wait at all, as in Redis. Otherwise the server that has
-received the command does the waiting, and :mod:`.waits` tells it what to wait for.
+If there is nothing to pop, it returns None. The server that received the command then does the
+waiting, and :mod:`.waits` tells that server what to wait for. Inside a transaction or a script
+there is no waiting at all, as in Redis.
 """
 
 from decimal import Decimal

@@ -19,23 +19,24 @@ from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts import length_of
 
 INTEGERS_MAX = 512
-"""The most members of a set of integers that Redis keeps in ascending order (an intset)."""
+"""The maximum number of members in an intset, Redis' sorted encoding for a set of integers."""
 FIELDS_MAX = 512
-"""The most fields of a hash that Redis holds in a compact encoding."""
+"""The maximum number of fields in a compact hash."""
 TEXTS_MAX = 128
 """The most members of a compact sorted set, or of a compact set that is not all integers."""
 TEXT_BYTES_MAX = 64
 """The most bytes of a field, a value or a member in a compact collection."""
 STORED_CHARACTERS_MAX = 5 * TEXT_BYTES_MAX
 """
-An upper bound on the characters that one element of a compact collection takes in our storage.
+The maximum number of characters that one element of a compact collection takes in our storage.
 
-If the elements of a collection take more on average, it cannot be compact, and so need not be read.
+A collection with a higher average cannot be compact. That can be decided without reading its
+elements.
 """
 LIST_BYTES_MAX = 8192
 """The size in bytes at which a list is no longer compact."""
 EMBEDDED_BYTES_MAX = 44
-"""The longest string that Redis allocates together with its header, and calls ``embstr``."""
+"""The maximum length in bytes of a string that Redis stores in its ``embstr`` encoding."""
 
 COMMANDS = Table()
 

@@ -21,13 +21,13 @@ from multipaxos.machines.state_machine import FailedError, Result
 
 POSITION_WORK = 3000
 """
-The work, in estimated nanoseconds, of turning a position into a score or a text, or a score into a
-position.
+The work, in estimated nanoseconds, of converting one position: to a score, from a score, or to
+text.
 """
 DISTANCE_WORK = 8000
 """The work, in estimated nanoseconds, of computing a distance."""
 AREA_WORK = 40_000
-"""The work, in estimated nanoseconds, of finding the cells that cover an area."""
+"""The work, in estimated nanoseconds, of finding the geohash cells that cover a search area."""
 METERS = {"M": 1.0, "KM": 1000.0, "FT": 0.3048, "MI": 1609.34}
 """The meters in each unit of length."""
 
@@ -129,8 +129,8 @@ def _standard_geohash(point: Point) -> str:
     """
     Return *point* as a standard geohash of eleven digits.
 
-    As in Redis, the last digit is always 0. Unlike the grid of the scores, the standard grid
-    reaches the poles.
+    The point's score cannot be reused for this: scores cover latitudes only up to about 85 degrees,
+    whereas standard geohashes reach 90. As in Redis, the last digit is always 0.
     """
     bits = globe.cell_of(point, latitude_max=90.0).geohash
     return "".join([_GEOHASH_DIGITS[bits >> shift & 31] for shift in range(47, 0, -5)]) + "0"
@@ -220,15 +220,15 @@ def _check(name: str, asked: _Asked, *, stores: bool) -> None:
 
 def _within(keys: Keyspace, members: SortedSet, area: Area) -> Iterator[_Found]:
     """
-    Yield the *members* that lie in *area*, cell by cell.
+    Yield the *members* that lie in *area*, scanning one geohash cell after another.
 
-    They are read lazily, so a caller that stops early saves most of the work.
+    Members are read lazily, so a caller that stops early saves most of the work.
     """
     keys.charge(AREA_WORK)
     for cell in area.cells():
         for member, score in each_of(members, range(*map(members.below, cell.scores()))):
-            # spend() counts this work for the request, but not against the limit for one command.
-            # So a search may examine as many members as ZRANGE may read.
+            # Use spend() rather than charge(), which would also apply the cost limit for a single
+            # command. That way a search may examine as many members as ZRANGE may read.
             keys.spend(POSITION_WORK + DISTANCE_WORK * (1 + area.is_box))
             point = globe.point_of(int(score))
             if (meters := area.distance_to(point)) is not None:

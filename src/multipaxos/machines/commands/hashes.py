@@ -51,7 +51,7 @@ def _get_many(keys: Keyspace, key: str, *fields: str) -> Result:
         values.append(value)
         characters += len(value or "")
         if characters > REPLY_CHARACTERS_MAX and keys.coding.takes_large_requests:
-            break  # Each value is a copy, and very many of them would fill the memory.
+            break  # Stop early: each value is a copy, and too many copies would exhaust memory.
     return tuple(values) if characters <= REPLY_CHARACTERS_MAX else TOO_LONG
 
 

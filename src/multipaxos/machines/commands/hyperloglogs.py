@@ -10,10 +10,7 @@ from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.state_machine import Result
 
 DENSE_WORK = 60_000
-"""
-The work, in estimated nanoseconds, of decoding a HyperLogLog in the dense encoding, and of encoding
-it again.
-"""
+"""The work, in estimated nanoseconds, of decoding and then re-encoding a dense HyperLogLog."""
 SPARSE_BYTE_WORK = 200
 """
 The work, in estimated nanoseconds, of decoding one byte of a HyperLogLog in the sparse encoding.
@@ -33,8 +30,8 @@ UNION_ALLOWANCE = 1_500_000_000
 """
 The work, in estimated nanoseconds, that a union may do beyond the usual limit for one command.
 
-It is enough to merge one key per day for six years. Unions need this allowance because a client
-cannot split them up: the counts of the parts would not add up.
+It is enough to merge about 2,200 HyperLogLogs, such as six years of daily ones. Unions need this
+allowance because a client cannot split a union into smaller ones and add up their counts.
 """
 
 _NO_RANKS = bytes(REGISTERS)
@@ -77,8 +74,8 @@ def _union(keys: Keyspace, names: Iterable[str]) -> tuple[bytes, bool]:
 def _add(keys: Keyspace, key: str, *elements: str) -> Result:
     sketch, has_changed = Sketch(_string_at(keys, key)), not keys.exists(key)
     for element in map(keys.coding.bytes_of, elements):
-        # spend() counts the work, but not against the limit for one command. No limit is needed,
-        # because the size of the request bounds the number of elements.
+        # Use spend() rather than charge(), which would also apply the cost limit for a single
+        # command. That limit is not needed here: the request's size bounds the number of elements.
         keys.spend(REGISTER_WORK + HASH_BYTE_WORK * len(element))
         has_changed |= sketch.raise_to(*sketches.index_and_rank(element))
     if has_changed:

@@ -122,9 +122,9 @@ def _tie(keys: Keyspace, key: str, anchor: str, value: str) -> Result:
 
 def _time_left(unit: int, keys: Keyspace, key: str, now: Span | None = None) -> Result:
     """
-    Return the time to live of *key*, in units of *unit* microseconds.
+    Return the time to live of *key*, as a multiple of *unit* (which is in microseconds).
 
-    If *now* gives the time of day, return the Unix time of the expiry instead.
+    If the current Unix time is passed as *now*, return the Unix time at which the key expires.
     """
     match keys.expiry(key):
         case (_, int(moment)) if now is not None:
@@ -144,7 +144,7 @@ _telling("PTTL key", "PEXPIRETIME key [now]")(partial(_time_left, MILLISECOND))
 
 @_telling("MPTTL key [key ...]")
 def _times_left(keys: Keyspace, *names: str) -> Result:
-    """Return the PTTL of each key. A migration needs this for millions of keys."""
+    """Return the PTTL of each key. The migration tool needs this, as it copies millions of keys."""
     return tuple([_time_left(MILLISECOND, keys, key) for key in names])
 
 
@@ -194,7 +194,8 @@ def _fingerprints(keys: Keyspace, *names: str) -> Result:
     """
     Return a hash of each key's value and expiry.
 
-    Up to version 7 of the state machine, WATCH works by comparing these hashes.
+    On a cluster that runs version 7 or earlier of these commands, WATCH detects a change by
+    comparing the hashes.
     """
     if (
         sum(len(keys.stored(key) or "") for key in keys.visiting(names))

@@ -78,7 +78,7 @@ for _side in ("LEFT", "RIGHT"):
     returns_old=True,
 )
 def pop_first(keys: Keyspace, names: tuple[str, ...], side: str, count: int | None) -> Result:
-    """Pop from the first of the lists *names* that is not empty; return its key and elements."""
+    """Pop from the first key in *names* whose list is not empty; return (key, popped elements)."""
     popped = ((key, pop(keys, key, side, count or 1)) for key in names)
     return next((one for one in popped if one[1]), None)
 
@@ -163,7 +163,7 @@ def _trim(keys: Keyspace, key: str, start: int, stop: int) -> Result:
 
 
 def _places(items: List, element: str, *, backwards: bool, searched: int = 0) -> Iterator[int]:
-    """Yield the positions of *element*. Compare at most *searched* elements, or all if it is 0."""
+    """Yield the positions of *element*. A nonzero *searched* limits the number of comparisons."""
     places = range(len(items))[:: -1 if backwards else 1][: searched or None]
     found = zip(places, reversed(items) if backwards else items, strict=False)
     return (place for place, one in found if one == element)

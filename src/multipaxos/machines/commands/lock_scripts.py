@@ -1,9 +1,9 @@
 """
 The three Lua scripts of redis-py's lock, imitated in Python and recognized by their SHA-1.
 
-The second release of multipaxos had no Lua, and used these imitations. They remain because old
-replicated logs contain such commands, and programs of that release may still send them. Today, an
-EVALSHA from a Redis client runs in Lua instead.
+The second release of multipaxos had no Lua, so it ran these imitations for EVALSHA. They remain
+because old replicated logs contain those EVALSHA commands, and because programs of that release may
+still send them. Today, an EVALSHA from a Redis client runs the real Lua script.
 """
 
 from multipaxos.machines.declaring.declarations import Table

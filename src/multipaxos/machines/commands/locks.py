@@ -1,18 +1,17 @@
 """
-ACQUIRE and RELEASE: the commands behind our library's lock, which queue its waiters.
+ACQUIRE and RELEASE: the commands behind our library's lock. They keep a queue of waiting clients.
 
-Besides its own key, a lock has a *queue key*, which the usage lines call ``linekey``. The value of
-the queue key lists the names of the waiters, each followed by a space. A waiter counts only while
-its *ticket* exists: an expiring key whose name consists of the queue key, a slash and the waiter's
-name.
+Besides its own key, a lock has a *queue key* (``linekey`` in the syntax of the commands). The value
+of the queue key lists the names of the waiters, each followed by a space. Each waiter also has a
+*ticket*: an expiring key named ``<queue key>/<waiter's name>``. A waiter whose ticket no longer
+exists is ignored.
 
 An *heir* is a waiter that has joined the queue with ACQUIRE. Its ticket holds the value that the
 lock's key must have once the heir owns the lock, so RELEASE can hand the lock straight to the heir.
-The heir learns of that by watching a further key, its *bell*.
+To learn of the hand-over, the heir watches a further key, its *bell*.
 
-Both commands may read other keys, but change only the keys in their arguments. LOCK and UNLOCK are
-their counterparts for older releases of the library, in which a lock's key still exists while the
-lock is free.
+ACQUIRE and RELEASE may read any key, but change only the keys in their arguments. Older releases of
+the library use LOCK and UNLOCK instead, which keep a lock's key in place while the lock is free.
 """
 
 import re
@@ -29,22 +28,24 @@ from multipaxos.machines.texts import is_packed
 
 WAITING = "waiting"
 """
-The value of a waiter's ticket.
+The start of the value of a ticket, the expiring key that shows that a client still awaits a lock.
 
-In an heir's ticket, this word is followed by the value that the lock's key gets at the hand-over.
+If the lock can be handed straight to that client, the rest of the ticket's value is what the lock's
+key is set to at the hand-over.
 """
 HEIR = ":"
 """
-The separator in the name of an heir, which is a waiter that can be handed the lock.
+The separator in the name of an heir: a waiter to which the lock can be handed directly.
 
-The part before the separator names the heir's bell, and the part after it is the heir's own id.
+The part before the separator identifies the key that the heir watches to learn of the hand-over.
+The part after it is the heir's own id.
 """
 COUNTER = "#token"
 """
-The suffix of the key in which some locks count their fencing tokens.
+The suffix of the key in which some locks keep a counter for their fencing tokens.
 
-Such a lock is never handed straight to a waiter, because a waiter that is handed a lock uses the
-position in the replicated log as its token, and not the counter.
+A lock with such a counter is never handed straight to a waiter. A hand-over would bypass the
+counter, because the new owner would use the position in the replicated log as its token.
 """
 CLAIM_BYTES_MAX = 2048
 """The most bytes that one CLAIM may add to the data when the storage quota is already used up."""
@@ -82,10 +83,10 @@ def rings(
     before: Entries, after: Entries, command: Command, coding: Coding = TODAY
 ) -> tuple[Change, ...]:
     """
-    If *command* has handed the lock to a waiter, return the key changes that tell the waiter so.
+    Return the key changes that notify a waiter, if *command* has handed the lock to one.
 
-    The waiter's bell, the key that it watches, is reported as set to the waiter's name and then
-    deleted. That key is never really stored.
+    Each waiter watches a notification key, called its bell. The changes say that this key was set
+    to the waiter's name and then deleted, although the key is never really stored.
     """
     as_text = coding.as_text
     _, key, queue, _, text, *free = map(as_text, command)
@@ -103,9 +104,11 @@ def _acquire(keys: Keyspace, key: str, queue: str, ticket: str, text: str, lease
     """
     Take the lock if it is free and nobody waits for it, or else join its queue.
 
-    Return True if the lock was taken. Otherwise return how many waiters are ahead, or None if the
-    caller cannot count on being handed the lock. The queue key lives at least as long as the new
-    ticket.
+    Return True if the caller got the lock. If the caller has joined the queue and can expect to be
+    handed the lock directly, return the number of waiters ahead of it. Otherwise return None.
+
+    *ticket* is an expiring key that shows that the caller is still waiting. The key *queue* is made
+    to live at least as long as *ticket*.
     """
     end, before = keys.ending(lease), keys.expiry(queue)
     result = _enter(keys, key, queue, ticket, text, end, is_free=keys.get(key) is None)
@@ -116,7 +119,7 @@ def _acquire(keys: Keyspace, key: str, queue: str, ticket: str, text: str, lease
 
 @COMMANDS.writes(f"RELEASE {_KEYS} value", is_light=True, is_exempt=True, announces=rings)
 def _release(keys: Keyspace, key: str, queue: str, own_ticket: str, text: str) -> Result:
-    """Hand the lock to the first waiter if that is an heir, or else delete the lock's key."""
+    """Hand the lock straight to the first waiter if possible, or else delete the lock's key."""
     if not keys.holds(key, text):
         return False
     expiry = keys.expiry(queue)
@@ -156,8 +159,8 @@ def _claim(keys: Keyspace, key: str, item: str, text: str, lease: Span) -> Resul
     """
     Claim an item of a work queue: set *key* if it is missing and the key *item* exists.
 
-    This works even when the quota is reached, because only a worker that has claimed the item can
-    remove it.
+    This works even when the storage quota is used up. Otherwise workers could not free any space,
+    because a worker must claim an item before it can remove it.
     """
     if keys.get(key) is not None or keys.get(item) is None:
         return False
@@ -175,8 +178,8 @@ def _enter(
         keys.put(key, text, end)
         return True
     if listing.count(" ").bit_count() == 1:
-        # The length of the queue is a power of two. Expired waiters are dropped only at such
-        # lengths, which keeps the average cost low.
+        # Search the whole queue for expired waiters only when its length is a power of two. That
+        # keeps the average cost low.
         listing = _without_gone(keys, queue, listing, only_leading=False)
     ahead = listing.count(" ")
     escaped = keys.coding.as_escaped
@@ -187,9 +190,9 @@ def _enter(
 
 def _hand_over(keys: Keyspace, key: str, queue: str, own_ticket: str) -> bool:
     """
-    Delete the caller's ticket, and hand the lock to the first waiter if that is possible.
+    Hand the lock to the first waiter if that is possible, and return whether it was handed over.
 
-    Return whether it was handed over.
+    In either case, delete *own_ticket*, the key that marked the caller as waiting.
     """
     keys.delete(own_ticket)
     listing = _from_first(keys, queue)
@@ -214,10 +217,10 @@ def _from_first(keys: Keyspace, queue: str) -> str:
 
 def _without_gone(keys: Keyspace, queue: str, listing: str, *, only_leading: bool) -> str:
     """
-    Return *listing* without the waiters whose tickets are gone.
+    Return *listing*, a list of waiters' names, without those that are no longer waiting.
 
-    With *only_leading*, stop at the first waiter that is still there. The search also stops once it
-    has taken too long, and leaves the rest to the next command.
+    With *only_leading*, remove names only from the front. If the search takes too long, it stops
+    early and leaves the remaining names for the next command to check.
     """
     kept, spent_max = list[str](), keys.spent + keys.coding.search_work_max
     for name in _NAME.finditer(listing):
@@ -239,7 +242,7 @@ def _ticket(keys: Keyspace, queue: str, name: str) -> str:
 
 
 def _text(keys: Keyspace, key: str) -> str:
-    """Return the value of *key* as readable text, never in base64, so that it can be split."""
+    """Return the value of *key* as text that can be split, decoding it if stored in base64."""
     value = keys.get(key) or ""
     keys.spend(ESCAPE_WORK * len(value) if is_packed(value) else 0)
     return keys.coding.as_text(value)

@@ -1,4 +1,4 @@
-"""How Redis reads, adds and writes the numbers in strings, fields and scores."""
+"""How Redis parses, adds and formats the numbers in strings, hash fields and scores."""
 
 import re
 from decimal import MAX_EMAX, MIN_EMIN, ROUND_HALF_EVEN, Context, Decimal, InvalidOperation
@@ -10,7 +10,7 @@ from multipaxos.machines.state_machine import FailedError
 FLOAT_CHARACTERS_MAX = 5 * 1024
 FLOAT_EXPONENT_MAX = 4932
 FLOAT_DIGITS = 17
-"""The maximum number of decimal places in a sum."""
+"""The maximum number of decimal places in the result of INCRBYFLOAT or HINCRBYFLOAT."""
 DIGIT_WORK = 30
 NO_FLOAT = "ERR value is not a valid float"
 
@@ -19,13 +19,13 @@ _INFINITE = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE | re.ASCII)
 _LAST_PLACE = Decimal(f"1e-{FLOAT_DIGITS}")
 _ZEROS = 7
 """
-The threshold at which Redis writes a score with an exponent.
+The number of digits at which Redis switches to scientific notation for a score.
 
-It does so if the plain form would have at least this many decimal places, or more than this many
-trailing zeros. :data:`_NEAR_ONE` gives the exception.
+It switches if the plain form would have at least this many decimal places, or more than this many
+trailing zeros. But it never switches if the exponent would be closer to 0 than :data:`_NEAR_ONE`.
 """
 _NEAR_ONE = 4
-"""The smallest exponent, positive or negative, that Redis ever writes in a score."""
+"""The smallest absolute value of the exponent when Redis writes a score in scientific notation."""
 
 
 def sum_of_integers(number: int, increment: int) -> int:

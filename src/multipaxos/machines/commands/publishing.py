@@ -47,12 +47,12 @@ def _channel(name: str) -> str:
     publishes=True,
 )
 def _publish(_keys: Keyspace, _name: str, _message: str) -> Result:
-    """Return 0. The server that replies replaces that by the number of subscribers."""
+    """Return 0 as a placeholder. The server puts the number of subscribers in the actual reply."""
     return 0
 
 
 def can_publish(machine: StateMachine, name: str = PUBLISH) -> bool:
-    """Tell whether the command *name* of *machine* is the built-in one, and not a user's own."""
+    """Tell whether *machine* has the built-in command called *name*, not a user-defined one."""
     return name in COMMANDS and machine.forms.get(name) == COMMANDS[name].form
 
 
@@ -76,7 +76,7 @@ def has_published(machine: StateMachine, request: Command, result: Result) -> bo
 
 
 def messages_in(machine: StateMachine, requests: Iterable[Command]) -> Iterator[Command]:
-    """Yield each valid PUBLISH or SPUBLISH command in *requests*, which have been applied."""
+    """Yield each valid PUBLISH or SPUBLISH command in these already executed *requests*."""
     for request in filter(may_publish, requests):
         yield from (one for one in commands_of(request) if is_message(machine, one))
 

@@ -19,15 +19,16 @@ T = TypeVar("T")
 DRAW_WORK = 5000
 """The work, in estimated nanoseconds, of choosing one random position."""
 POSITIVE = at_least(0, "ERR value is out of range, must be positive")
-"""Converts the count of a pop from one key, such as LPOP. It must not be negative."""
+"""The parser for the count argument of LPOP and similar commands. It rejects a negative count."""
 SOME = at_least(1, "ERR count should be greater than 0")
-"""Converts the COUNT of a pop from one of several keys, such as LMPOP. It must be at least 1."""
+"""The parser for the COUNT option of LMPOP and similar commands. It rejects a count below 1."""
 LIMIT = at_least(0, "ERR LIMIT can't be negative")
-"""Converts the LIMIT of SINTERCARD and ZINTERCARD, where 0 means no limit."""
+"""The parser for the LIMIT option of SINTERCARD and ZINTERCARD. A limit of 0 means no limit."""
 _NO_OPPOSITE = f"ERR value is out of range, value must between {-INTEGER_MAX} and {INTEGER_MAX}"
 signed = at_least(-INTEGER_MAX, _NO_OPPOSITE, whole)
 """
-Converts a count whose sign has a meaning, as in LREM. Its negation must also fit into 64 bits.
+The parser for a count that may be negative, as in LREM. Both the count and its negation must fit
+into a signed 64-bit integer.
 """
 READ_TOGETHER = 256
 FEW = 4
@@ -81,7 +82,7 @@ def drawn(keys: Keyspace, collection: Collection[T], count: int, draw: int | Non
         if count < 0:
             place = number % length
         else:
-            # The first steps of a Fisher-Yates shuffle of all positions.
+            # Avoid repeats by running only the first *count* steps of a Fisher-Yates shuffle.
             other = turn + number % (length - turn)
             place, swapped[other] = swapped.get(other, other), swapped.get(turn, turn)
         found += collection.range(place, place + 1)

@@ -16,7 +16,10 @@ from multipaxos.machines.state_machine import FailedError, Result
 from multipaxos.machines.texts import bytes_of
 
 Limit: TypeAlias = tuple[int, int] | None
-"""The offset and the count of a LIMIT option; None without one. A negative count takes all."""
+"""
+The (offset, count) of a LIMIT option, or None if no LIMIT was given. A negative count selects all
+members from the offset on.
+"""
 _End: TypeAlias = Callable[[SortedSet], int]
 """A function that returns the rank at which a range begins or ends in a sorted set."""
 

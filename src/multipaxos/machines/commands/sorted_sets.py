@@ -105,7 +105,7 @@ def add_if(
     members: SortedSet, pairs: Iterable[tuple[float, str]], conditions: Conditions
 ) -> tuple[int, int]:
     """
-    Store those *pairs* of a score and a member that the *conditions* allow.
+    Store each (score, member) pair in *pairs* if the *conditions* allow it.
 
     Return how many members were added, and how many were added or changed.
     """
@@ -205,9 +205,9 @@ for _side in ("MIN", "MAX"):
 )
 def pop_first(keys: Keyspace, names: tuple[str, ...], side: str, count: int | None) -> Result:
     """
-    Pop from the first of the sorted sets *names* that is not empty.
+    Pop from the first key in *names* whose sorted set is not empty.
 
-    Return its key, and the members with their scores.
+    Return that key, and the popped members with their scores.
     """
     for key in names:
         if words := pop(keys, key, side, count or 1):
@@ -272,8 +272,8 @@ _AGGREGATES: dict[str, _Aggregate] = {
 
 def _union(operands: Sequence[_Operand], aggregate: _Aggregate) -> Iterable[Scored]:
     totals: dict[str, float] = {}
-    # The rounding of a sum depends on the order of its terms, and Redis begins with the smallest
-    # set.
+    # Begin with the smallest set, as Redis does, because the order of the terms affects how a sum
+    # is rounded.
     for operand in sorted(operands, key=len):
         for member, score in operand:
             totals[member] = aggregate(totals[member], score) if member in totals else score

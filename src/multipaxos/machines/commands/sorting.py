@@ -21,10 +21,7 @@ from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts import bytes_of, text_of
 
 LOOKUP_WORK = 3000
-"""
-The work, in estimated nanoseconds, of looking up the value that a BY or GET pattern names for one
-element.
-"""
+"""The work, in estimated nanoseconds, of one lookup for the BY or GET option of SORT."""
 RANK_WORK = 3000
 """The work, in estimated nanoseconds, of sorting one element."""
 NO_SCORE = "ERR One or more scores can't be converted into double"
@@ -42,7 +39,7 @@ class Template(NamedTuple):
     suffix: bytes
     """The part of the key after the star."""
     field: str
-    """The field of a hash that follows ``->``; empty if the key holds a string."""
+    """The name of the hash field, taken from after ``->``; empty if the pattern has no field."""
 
 
 def _template(word: str) -> Template:
@@ -118,7 +115,11 @@ def _rank(
 
 
 def _value(keys: Keyspace, template: Template, element: str) -> str | None:
-    """Return the value that *template* names for *element*; None if there is none."""
+    """
+    Look up a value for the BY or GET pattern *template*, with *element* in place of its star.
+
+    Return None if there is no such value. For the pattern ``#``, return *element* itself.
+    """
     value = element if template == _ITSELF else None
     if template.star:
         name = template.prefix + _bytes(keys, element) + template.suffix

@@ -30,12 +30,12 @@ _delivers = partial(COMMANDS.writes, parser=Grammar, returns_old=True)
 
 CLAIM_COUNT = 100
 EXAMINED_PER_CLAIM = 10
-"""XAUTOCLAIM examines at most this number times COUNT pending entries."""
+"""A multiplier that limits XAUTOCLAIM: it examines at most this many entries per unit of COUNT."""
 IDLE_MILLISECONDS_MAX = 2**42
 """
-The longest idle time that XCLAIM can set.
+The longest idle time, in milliseconds, that XCLAIM can set.
 
-A longer idle time would have begun before 1970, and is replaced by 0.
+A longer idle time would have begun before 1970, so XCLAIM replaces it with 0.
 """
 
 
@@ -54,7 +54,7 @@ def group_at(keys: Keyspace, key: str, name: str, where: str = "") -> Group:
 
 
 def no_group(given: Given) -> FailedError:
-    """Return the error for a stream that lacks the group named in the parsed arguments *given*."""
+    """Return the NOGROUP error for the key and the group in *given*, the parsed arguments."""
     group, key = _quoted(given["group"]), _quoted(given["key"])
     return FailedError(f"NOGROUP No such consumer group {group} for key name {key}")
 
@@ -136,7 +136,11 @@ def _place(group: Group, last_id: int | None, given: Given) -> Result:
     shape=rows(array(array(PLAIN, ARRAY))),
 )
 def _read(keys: Keyspace, given: Given) -> Result:
-    """Run XREADGROUP without waiting. With BLOCK, the server waits and retries (:mod:`.waits`)."""
+    """
+    Run XREADGROUP once, without blocking.
+
+    BLOCK is handled elsewhere: the server waits and then runs the command again (:mod:`.waits`).
+    """
     found: list[Result] = []
     for key, after in zip(given["key"], given["id"], strict=True):
         group = group_at(keys, key, given["group"], " in XREADGROUP with GROUP option")
@@ -240,7 +244,7 @@ def _claim_next(keys: Keyspace, given: Given) -> Result:
 
 
 def is_idle(keys: Keyspace, held: Pending, given: Given) -> bool:
-    """Tell whether the pending entry *held* has been idle for the ``min-idle`` in *given*."""
+    """Tell whether the pending entry *held* has been idle for at least the command's min-idle."""
     least = given.get("min-idle")
     return not least or keys.has_reached((held.delivered + least) * MILLISECOND)
 

@@ -23,19 +23,22 @@ COMMANDS = Table()
 _reports = partial(COMMANDS.reads, parser=Grammar, tells_time=True)
 
 FULL_COUNT = 10
-"""How many items of each list XINFO STREAM FULL reports by default."""
+"""The default COUNT of XINFO STREAM FULL: the maximum number of items in each list it reports."""
 NEVER = -1
 _SUMMARY_WORDS = 3
-"""The most words in the short forms of XPENDING and XINFO, which report no idle times."""
+"""
+The maximum length, in words, of an XPENDING or XINFO command that asks only for a summary.
+
+A summary contains no idle times.
+"""
 
 
 def tells_idle_times(read: Command) -> bool:
     """
-    Tell whether *read*, which is one command or a batch, may report a stream's idle times.
+    Tell whether *read* (a command or a batch) may report idle times of stream entries or consumers.
 
-    Such a read must go through the replicated log, because only an entry of that log records the
-    current time for all servers. Otherwise, the next master might report a shorter idle time after
-    a failover.
+    Such a read must go through the replicated log, so that the time of the read is recorded for all
+    servers. Without that record, a new master might report a shorter idle time after a failover.
     """
     may_tell = (
         not COMMANDS.keys().isdisjoint(names_in(read)) if read[0] == READS else read[0] in COMMANDS
@@ -86,9 +89,9 @@ _SUBCOMMANDS = (
 
 def _map_ending_in(pairs: int, item: Shape) -> Shape:
     """
-    Return the shape of a map with this number of *pairs*, whose last value is a list.
+    Describe the RESP3 types of a reply that is a map, in which the last value is a list.
 
-    The items of that list have the shape *item*.
+    *pairs* is the number of key-value pairs in the map. *item* describes each item of the list.
     """
     return Shape(Type.MAP, (*[PLAIN] * (2 * pairs - 1), array(item)))
 

@@ -38,7 +38,7 @@ def id_in(word: str, sequence: int = 0) -> int:
 
 def id_text(entry_id: int) -> str:
     """
-    Invert :func:`id_in`.
+    Format a stream id, which is stored as one integer, as ``milliseconds-sequence``.
 
     >>> id_text(id_in("5") - 1)
     '4-18446744073709551615'
@@ -47,7 +47,7 @@ def id_text(entry_id: int) -> str:
 
 
 def id_or_end(word: str, sequence: int = 0) -> int:
-    """Parse an id, or ``-`` or ``+`` for the lowest or the highest possible id."""
+    """Parse an id. ``-`` stands for the lowest possible id, and ``+`` for the highest."""
     return _ENDS[word] if word in _ENDS else id_in(word, sequence)
 
 

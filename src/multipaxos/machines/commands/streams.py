@@ -26,21 +26,21 @@ writes = partial(COMMANDS.writes, kinds=STREAM_KINDS, is_light=True)
 
 STEP_ENTRIES_MAX = 100
 """
-The most entries in one step of approximate trimming (``~``).
+The maximum number of entries in one batch of approximate trimming (``~``).
 
-As in Redis, such trimming removes entries only in whole steps. A step is about as many entries as
-fit into one node of the stream's tree.
+As in Redis, approximate trimming removes only whole batches. A batch is about as many entries as
+fit into one node of the tree in which the stream is stored.
 """
 STEPS_MAX = 100
-"""The most steps that approximate trimming (``~``) removes if the command has no LIMIT."""
+"""How many batches of entries approximate trimming (``~``) may remove if no LIMIT is given."""
 TRIMMED_BYTES_MAX = 8 * 2**20
-"""About the most bytes that approximate trimming (``~``) removes if the command has no LIMIT."""
+"""Roughly how many bytes approximate trimming (``~``) may remove if no LIMIT is given."""
 BLOCKING_COUNT = 1000
 """
-The default COUNT of a read with BLOCK.
+The default COUNT of XREAD and XREADGROUP when BLOCK is given.
 
-Clients repeat such a read in a loop, so they still get through any backlog. Reading the whole
-backlog at once might be refused as too costly.
+Without this limit, a read of a large backlog might be refused as too costly. Clients still get the
+whole backlog, because they repeat blocking reads in a loop.
 """
 
 # ------------------------------------------------------------------------------ adding and removing
@@ -67,8 +67,8 @@ def _trimmed(stream: Stream, given: Given) -> int:
         usual = min(STEPS_MAX * step, 1 + TRIMMED_BYTES_MAX // size)
         count = min(count, given.get("limit", usual) or count)
         if count < len(stream):
-            # Round down to a whole step. Steps are counted from the first entry that was ever
-            # added.
+            # Remove only whole batches of *step* entries. The batches are counted from the first
+            # entry that was ever added to the stream.
             count = max(0, count - (stream.added - len(stream) + count) % step)
     stream.trim(count)
     return count
@@ -76,9 +76,9 @@ def _trimmed(stream: Stream, given: Given) -> int:
 
 def _new_ids(word: str) -> tuple[int, int] | None:
     """
-    Return the lowest and the highest id that the id argument *word* of XADD allows.
+    Parse *word*, the id argument of XADD, into the lowest and the highest id that it allows.
 
-    Return None for ``*``, where the time of day decides.
+    Return None for ``*``, which means that the id is generated from the current time.
     """
     if word == "*":
         return None
@@ -110,7 +110,7 @@ def _add(keys: Keyspace, given: Given) -> Result:
         raise FailedError(
             "ERR The stream has exhausted the last possible ID, unable to add more items"
         )
-    # The new id is always above the last one, which is part of the state. So ids grow even if a
+    # The new id is always made greater than the stream's last id, so ids keep growing even if a
     # server's clock is behind.
     lowest, highest = given["new-id"] or (given["now"] * SEQUENCES, ID_MAX)
     if stream.last_id >= highest:
@@ -186,7 +186,7 @@ _ranging("XREVRANGE key end start [COUNT count]")(partial(_range, is_reversed=Tr
 
 
 def count_in(given: Given) -> int:
-    """Return the most entries that XREAD or XREADGROUP takes from each stream."""
+    """Return the maximum number of entries that XREAD or XREADGROUP reads from each stream."""
     return given.get("count") or (BLOCKING_COUNT if "BLOCK" in given else maxsize)
 
 
@@ -203,7 +203,11 @@ def entries_after(stream: Stream, after: int, given: Given) -> list[StreamEntry]
     shape=rows(PLAIN),
 )
 def _read(keys: Keyspace, given: Given) -> Result:
-    """Run XREAD without waiting. With BLOCK, the server waits and retries (:mod:`.waits`)."""
+    """
+    Run XREAD once, without blocking.
+
+    BLOCK is handled elsewhere: the server waits and then runs the command again (:mod:`.waits`).
+    """
     asked = zip(given["key"], given["id"], strict=True)
     found = [(key, shown(entries_after(Stream(keys, key), after, given))) for key, after in asked]
     return tuple([row for row in found if row[1]]) or None

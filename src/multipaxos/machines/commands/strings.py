@@ -13,7 +13,7 @@ from multipaxos.machines.state_machine import FailedError, Result
 from multipaxos.machines.texts.sizes import REPLY_CHARACTERS_MAX, TOO_LONG
 
 STRING_BYTES_MAX = 512 * 1024 * 1024
-"""The maximum size of a Redis string."""
+"""The maximum size of a Redis string, in bytes."""
 
 WHEN = "EX seconds | PX milliseconds | EXAT unix-seconds | PXAT unix-milliseconds"
 

@@ -1,4 +1,4 @@
-"""The table of all commands that the newest version of the built-in machines has."""
+"""The table of all commands in the newest version of the built-in state machines."""
 
 from multipaxos.machines.commands import (
     all_keys,

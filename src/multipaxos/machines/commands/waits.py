@@ -37,17 +37,18 @@ class Want(NamedTuple):
     """What a blocked client waits for at one key."""
 
     type: str
-    """The type of collection from which it wants elements."""
+    """The type of collection that the client wants elements from, such as ``list``."""
     group: str | None = None
-    """For XREADGROUP, the group whose undelivered entries it wants."""
+    """For XREADGROUP, the consumer group in which the client waits for new entries."""
     after: int = 0
-    """For XREAD, the id above which it wants entries."""
+    """For XREAD, a stream id: the client waits for entries with greater ids."""
 
     def served(self, keys: Keyspace, key: str) -> int:
-        """Return how many clients with this same Want could get a reply from *key* now, at most."""
+        """Return the maximum number of clients with this Want that *key* could satisfy now."""
         head = keys.head(key)
         if head is None or head.kind != self.type:
-            # If the stream is gone, so is its group, and all of the group's readers get an error.
+            # A missing key satisfies nobody, except that all readers of a consumer group can be
+            # answered: their group is gone with the stream, so they get an error.
             return 0 if self.group is None else maxsize
         if self.type != STREAM:
             return head.elements
@@ -68,14 +69,14 @@ class Wait(NamedTuple):
     seconds: float
     """Its timeout; 0 means for ever."""
     ids: tuple[int, ...] = ()
-    """For XREAD, the id for each key above which it wants entries."""
+    """For XREAD, one stream id per key: the command waits for entries with greater ids."""
     group: str | None = None
     """For XREADGROUP, the name of the group."""
     consumer: str = ""
     """For XREADGROUP, the name of the consumer."""
 
     def wants(self) -> Iterable[tuple[str, Want]]:
-        """Return the distinct pairs of a key and what the command waits for there."""
+        """Return what the command waits for at each key, as distinct (key, Want) pairs."""
         wants = [Want(STREAM, after=one) for one in self.ids]
         wants = wants or [Want(self.type, self.group)] * len(self.keys)
         return dict.fromkeys(zip(self.keys, wants, strict=True))
@@ -129,9 +130,10 @@ def _wait_of(command: Command) -> Wait | None:
 
 def looks_for(command: Command) -> list[Command]:
     """
-    For each stream whose id is ``$`` in the valid *command*, return a read of its last entry.
+    Return the commands that look up what each id ``$`` in a valid XREAD *command* stands for.
 
-    The reads are in the reverse order of the streams. For any command but XREAD, the list is empty.
+    Each of them reads the last entry of one stream. They are listed in the reverse order of the
+    streams. If *command* is not XREAD, the list is empty.
     """
     command, database = untagged(command)
     keys = _arguments(command)[0]["key"] if command[0] == "XREAD" else ()
@@ -145,9 +147,10 @@ def looks_for(command: Command) -> list[Command]:
 
 def pinned(command: Command, results: Iterable[Any]) -> Command:
     """
-    Return *command* with a real id in place of each ``$``.
+    Return the XREAD *command* with each id ``$`` replaced by the last id in that stream.
 
-    *results* holds the results of running the reads from :func:`looks_for`.
+    *results* holds the last entry of each of those streams, in reverse order. They are the replies
+    to the commands that :func:`looks_for` returns.
 
     >>> pinned(("XREAD", "STREAMS", "$", "b", "$", "$"), [(), (("5-1", ("a", "1")),)])
     ('XREAD', 'STREAMS', '$', 'b', '5-1', '0')
@@ -162,11 +165,11 @@ def pinned(command: Command, results: Iterable[Any]) -> Command:
 
 def undoing(command: Command, result: Any) -> Command | None:
     """
-    Return a command that puts back the elements in *result*, which *command* has popped.
+    Return a command that puts back the elements that *command* has popped and returned as *result*.
 
-    Return None if nothing needs to be put back. That includes BLMOVE, whose element is not lost and
-    may have been found in the destination by now. It also includes XREADGROUP, whose entries stay
-    pending until they are claimed.
+    Return None if nothing needs to be put back. BLMOVE is never undone: its element is safe in the
+    destination list, where another client may already have seen it. Nor is XREADGROUP, whose
+    entries stay pending until they are claimed.
 
     >>> undoing(("BLMPOP", "0", "1", "q", "LEFT", "COUNT", "2"), ("q", ("a", "b")))
     ('LPUSH', 'q', 'b', 'a')

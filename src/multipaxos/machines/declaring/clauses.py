@@ -1,4 +1,4 @@
-"""Parses commands whose options may be repeated, and whose order matters, as in BITFIELD."""
+"""Parses commands like BITFIELD, in which options may be repeated and their order matters."""
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
@@ -42,7 +42,7 @@ class Clauses(Grammar):
 
     @override
     def is_value(self, place: int) -> bool:
-        """Return False: any argument may be a key, and keys are not encoded like values."""
+        """Treat no argument as a value: any of them may be a key, which is encoded differently."""
         return False
 
     @override
@@ -56,10 +56,10 @@ class Clauses(Grammar):
     @override
     def split(self, command: Command) -> Given:
         """
-        Return the arguments of *command* by their names in the usage line.
+        Return a dictionary that maps each argument's name to its word in *command*.
 
-        If a name occurs more than once, its last argument is kept. The keyword of each option that
-        is present maps to True, and ``key`` maps to a list of all keys.
+        If an option is repeated, its last occurrence counts. In addition, the keyword of each
+        option that is present maps to True, and ``key`` maps to a list of all the command's keys.
         """
         given: Given = dict(zip(self.needed, command[1:], strict=False))
         for word, pairs in self._clauses_in(command):

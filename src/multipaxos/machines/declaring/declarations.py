@@ -1,12 +1,13 @@
 """
-A command is declared once, by its usage line and one function that works on the keyspace.
+A command is declared once, by a usage line (its syntax, such as ``GET key``) and one function.
 
-The usage line is the command's syntax as a manual shows it, such as ``GET key``. Everything else is
-derived from the declaration: the parser, the keys that are saved and reported to watching clients,
-what a script depends on, the command's cost, and its row in the manual. The function gets the
-keyspace (a working copy of the state) and the parsed arguments. It may change only the keys that
-its usage line names, unless it clears whole databases, as FLUSHDB does. If it fails, or stores too
-large a value, its writes are undone.
+Everything else is derived from the declaration: the command's parser, its cost, its row in the
+manual, which keys must be saved and reported to watching clients, and what a script that calls the
+command depends on.
+
+The function gets the keyspace (a working copy of the data) and the parsed arguments. It may change
+only the keys that the usage line names, unless it clears whole databases, as FLUSHDB does. If it
+fails, or stores a value that is too large, its writes are undone.
 
 A function that yields is called a *walk*: it visits all keys, and may be paused at each ``yield``.
 """
@@ -40,8 +41,8 @@ class Declaration:
     """
     All that is known about one command.
 
-    Only *usage*, *function* and *reads* are required. The defaults of the other fields suit most
-    commands, and at worst make them slower.
+    Only *usage*, *function* and *reads* are required. The defaults of the other fields are correct
+    for most commands, though not always the fastest choice.
     """
 
     usage: str
@@ -64,30 +65,31 @@ class Declaration:
     """
     Whether the command is cheap: it neither copies a value nor visits all keys.
 
-    The server then neither estimates the command's cost in a dry run, nor appends its limit on the
-    size of values to the command.
+    For a cheap command, the server skips two steps: the dry run that estimates the cost, and
+    appending the maximum value size to the command.
 
-    Such a command has two duties. It must do all its checks before it writes, because its writes
-    are not undone. And it must use a collection only through the collection's class, because the
-    stored text may not yet include the changes of the preceding cheap commands.
+    In return, the command's function must follow two rules. It must do all its checks before it
+    writes, because its writes are not undone if it fails. And it must access a collection only
+    through a class such as ``List`` or ``Hash``, because the raw stored value may not yet include
+    the changes made by preceding cheap commands.
     """
     returns_old: bool = False
     """
-    Whether it returns a value that it replaces or removes.
+    Whether the command returns a value that it replaces or removes, as GETSET and LPOP do.
 
-    Servers remember longer results of such commands for retries, because the client cannot read the
-    value again.
+    Servers keep the results of writes in order to answer retries. For these commands they allow a
+    kept result to be larger than usual, because the client could not read the value again.
     """
     tells_time: bool = False
     """Whether its result depends on the time."""
     shape: Shape = PLAIN
-    """The RESP types of its reply, if it has more than strings, integers and arrays."""
+    """The RESP types of the reply. The default covers strings, integers and arrays of them."""
     shape_with: Mapping[str, Shape] = field(default_factory=dict)
     """
-    The shapes that replace ``shape`` if certain options are given, such as WITHSCORES.
+    The RESP types of the reply when certain options, such as WITHSCORES, are given.
 
     Each key of this mapping is one option, or several separated by spaces. The first entry whose
-    options are all given applies.
+    options are all present in the command is used. If no entry matches, ``shape`` is used.
     """
     is_exempt: bool = False
     """
@@ -107,8 +109,8 @@ class Declaration:
     """
     announces: Callable[[Entries, Entries, Command, Coding], tuple[Change, ...]] | None = None
     """
-    A function that returns the notifications that watching clients get in addition to the changed
-    keys.
+    A function that returns extra notifications for clients that watch keys. They are sent along
+    with the usual notifications about the keys that the command has changed.
     """
 
     syntax: Syntax = field(init=False)
@@ -119,13 +121,13 @@ class Declaration:
     """Whether it may store a long value that is not one of its arguments, as APPEND does."""
     plain_words: int = field(init=False)
     """
-    The number of words, counting the name, at which the command can skip the parser: 2 for
+    The length in words of a form of the command that is simple enough to skip the parser: 2 for
     ``GET key``, 3 for ``SET key value``. It is 0 if the command must always be parsed.
     """
     has_one_key: bool = field(init=False)
     """Whether its first argument is its only key."""
     crosses: bool = field(init=False)
-    """Whether it has an argument that names another database for its last key, as COPY does."""
+    """Whether an argument of the command can name another database, as in COPY and MOVE."""
     clears: bool = field(init=False)
     """Whether it changes keys without naming them, as FLUSHDB does."""
 
@@ -146,9 +148,9 @@ class Declaration:
         """
         Tell whether *command* can go to the parser as it is.
 
-        For that, it must have all required arguments, including the key (one state machine, the
-        register, lets clients omit it). And it must not end with a word that a server has appended,
-        such as the word that selects the database.
+        Two conditions must hold. First, no required argument is missing (clients may omit the key
+        if the store is a single register). Second, the last word is not one that a server has
+        appended, such as the word that selects the database.
         """
         return len(command) > len(self.syntax.needed) and not command[-1].startswith(_ADDED)
 
@@ -160,7 +162,7 @@ class Declaration:
         return []
 
     def shape_of(self, command: Command) -> Shape:
-        """Return the shape of the reply to the valid *command*."""
+        """Return the RESP types of the reply to *command*, which must be valid."""
         if not self.shape_with:
             return self.shape
         if given := {*self.syntax.given(without_limit(untagged(command)[0])[0])}:

@@ -28,29 +28,30 @@ from multipaxos.machines.state_machine import Command, CommandForm, FailedError
 
 Given: TypeAlias = dict[str, Any]
 """
-A command's arguments by their names in the usage line, and True for each keyword that it has.
+A parsed command: a dictionary from each argument's name to its value.
 
-Repeated arguments form one tuple, under the first of their names.
+Each keyword that is present maps to True. The words of a repetition such as ``field value [field
+value ...]`` form one tuple, which is stored under the first name (``field``).
 """
 WHOLE = "whole command"
 """
-A special name in a command's ``kinds``, the table of its converters.
+A special key in ``kinds``, the dictionary of functions that convert a command's arguments.
 
-The function under this name is called last, with all parsed arguments. It can check them against
-each other, or convert them further.
+The function stored under this key is called last, with all parsed arguments. It can check them
+against each other, or convert them further.
 """
 UNBALANCED = "unbalanced"
 """
-A special name in a command's ``kinds``, the table of its converters.
+A special key in ``kinds``, the dictionary of functions that convert a command's arguments.
 
-The function under this name gets the command's name, and returns the error text for two repetitions
-that differ in length.
+The function stored under this key is called if two lists of arguments must be equally long but are
+not, such as the keys and ids of XREAD. It gets the command's name, and returns the error text.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchingForm(CommandForm):
-    """The form of a command whose keys have no fixed positions, and are found by parsing."""
+    """Describes a command whose keys have no fixed positions, so they must be found by parsing."""
 
     grammar: "Grammar"
 
@@ -67,7 +68,9 @@ class SearchingForm(CommandForm):
 
 class Grammar(Syntax):
     """
-    Parses a command by matching its words against its usage line, or that of its subcommand.
+    Parses a command by matching its words against a usage line, which gives the command's syntax.
+
+    If the command has subcommands, each of them has its own usage line.
 
     >>> from multipaxos.machines.declaring.usage import read_usage
     >>> usage = read_usage("CUT key <AT [~] start> [ALL] field [field ...]")
@@ -81,7 +84,11 @@ class Grammar(Syntax):
         kinds: Mapping[str, Kind] = KINDS,
         _check: Callable[[Command], None] | None = None,
     ) -> None:
-        """Prepare to parse *usage*; pass only its part before any brackets to the base class."""
+        """
+        Set up a parser for the syntax in *usage*.
+
+        The base class is told only about the arguments that come before the first bracket.
+        """
         variants = usage.variants
         self._subcommands = {parts[0]: parts for parts in variants if variants[1:]}
         lead = ["subcommand", "key"] if self._subcommands else leading_names(variants[0])
@@ -194,9 +201,9 @@ class Grammar(Syntax):
 
     def _word(self, text: str) -> str:
         """
-        Return *text* in capitals, to look it up among the keywords.
+        Return *text* in capitals, to look it up among the keywords of options.
 
-        A long text is cut short, since no keyword is long. The empty text becomes a space, since
-        ``by_word`` uses the empty string for an option without a keyword.
+        A long text is cut short, since no keyword is long. An empty text becomes a space, so that
+        it does not match an option without a keyword, which is listed under the empty string.
         """
         return self.capitals(text[:32]) or " "

@@ -27,7 +27,7 @@ class Outline(NamedTuple):
     last_key: int = 0
     key_step: int = 0
     has_movable_keys: bool = False
-    """Whether it has further keys, whose positions depend on its other words."""
+    """Whether the command may have keys whose positions can only be found by parsing it."""
 
 
 def outlines_of(usages: Iterable[str]) -> dict[str, Outline]:
@@ -47,7 +47,11 @@ def outlines_of(usages: Iterable[str]) -> dict[str, Outline]:
 
 
 def outline_of_form(form: CommandForm) -> Outline:
-    """Return the outline of a command of a user's machine, whose usage may be any text."""
+    """
+    Return the arity and key positions of a command of a user-defined state machine.
+
+    They are taken from the numbers in *form*, because such a command's usage line may be any text.
+    """
     least = 1 + form.arguments_min
     arity = least if form.arguments_max == form.arguments_min else -least
     if form.first_key is None:

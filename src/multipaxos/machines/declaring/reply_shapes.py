@@ -2,9 +2,9 @@
 The shapes of replies: the RESP types that a result is sent as, such as maps and doubles.
 
 A command's result is always what RESP2 would send: a score is a string, and a hash is a flat list
-of fields and values. So the replication, the results that are remembered for retries, and the
-Python client need no further types. The server that replies looks up the shape in the command's
-declaration.
+of fields and values. So RESP3's extra types are not needed in replication, in the results kept for
+retries, or in the Python client. Only the server that sends the reply needs the shape, which it
+looks up in the command's declaration.
 """
 
 from enum import Enum, auto
@@ -53,7 +53,7 @@ def rows(value: Shape) -> Shape:
 
 
 def as_map(pairs: Any, shape: Shape) -> tuple[Any, Shape]:
-    """Convert *pairs*, whose *shape* is of the type ROWS, to a flat map and its shape."""
+    """Flatten *pairs* into a map reply; return it with its shape. *shape* must have type ROWS."""
     return tuple(chain.from_iterable(pairs)), Shape(Type.MAP, shape.items[0].items)
 
 

@@ -1,10 +1,12 @@
 """
-Parses a command according to its usage line, and derives its arity and its keys from that.
+Parses a command by its usage line (such as ``GET key``), and derives its arity and key positions.
 
-A *kind* is a function that checks and converts one argument, and the argument's name in the usage
-line selects it. A name that ends with ``key`` is a key, the names in :data:`KINDS` have the kinds
-listed there, and other arguments are passed as they are. Brackets hold options, an optional
-argument, or a repetition. ``numkeys`` counts the keys that follow it.
+A *kind*, or converter, is a function that checks and converts one argument. The argument's name in
+the usage line decides which converter is used. A name that ends with ``key`` is treated as a key.
+The names in :data:`KINDS` get the converters listed there. Other arguments are passed as they are.
+
+Brackets hold options, an optional argument, or a repetition. ``numkeys`` counts the keys that
+follow it.
 """
 
 import re
@@ -37,14 +39,15 @@ KEY_CHARACTERS_MAX = 4096
 KEY_AND_VALUE = 3
 """The number of words in a command that has only its name, a key and a value."""
 WORDS_FEW = 16
-"""The number of words below which a command's list of converters is computed in advance."""
+"""For commands with fewer words than this, the parser precomputes how to convert each argument."""
 
 NOW = "NOW"
 """
-The keyword before the time of day, which a server appends to a command with an absolute time.
+The keyword in ``NOW <current time>``, which a server adds to a command that has an absolute time.
 
-The replicated state machine has no time of day. So the server that receives the command adds the
-time of its own clock. The key's time to live is the command's absolute time minus that time.
+The replicated state machine does not know the time of day, so the server that receives the command
+supplies it from its own clock. For an expiry, the key's time to live is then the absolute time
+minus the time after NOW.
 """
 
 DRAW = "DRAW"
@@ -55,23 +58,23 @@ With it, all servers pick the same elements.
 """
 NUMKEYS = "numkeys key [key ...]"
 """
-A count followed by that many keys, which the parser treats as one argument.
+The part of a usage line that stands for a count followed by that many keys.
 
-The function under this name in :data:`KINDS` checks the count.
+The parser treats it as one argument. The function ``KINDS[NUMKEYS]`` checks the count.
 """
 MISSING_KEYS = "missing keys"
 """
-A special name in a command's ``kinds``, the table of its converters.
+A special key in ``kinds``, the dictionary of functions that convert a command's arguments.
 
-The function under this name is called if there are fewer keys than ``numkeys`` says, and may raise
-its own error in place of a syntax error.
+The function stored under this key is called if the command has fewer keys than ``numkeys`` says. It
+may raise its own error, which then replaces the usual syntax error.
 """
 CAPITALS = "in capitals"
 """
-A special name in a command's ``kinds``, the table of its converters.
+A special key in ``kinds``, the dictionary of functions that convert a command's arguments.
 
-The function under this name converts a word to capitals, before the word is compared with the
-keywords of options.
+The function stored under this key converts a word to capitals, so that the word can be compared
+with the keywords of options.
 """
 
 NO_INTEGER = Failure("ERR value is not an integer or out of range")
@@ -86,7 +89,7 @@ def capitals(word: str) -> str:
     """
     Return *word* in capitals if it is ASCII, or else unchanged.
 
-    By Unicode's rules, some words that are not ASCII would turn into the keywords of options.
+    Other words are left alone because ``str.upper`` would turn some of them into valid keywords.
 
     >>> capitals("get"), capitals("\N{LATIN SMALL LIGATURE FI}rst") == "FIRST"
     ('GET', False)
@@ -145,8 +148,8 @@ class Time(NamedTuple):
     """Whether zero and negative numbers are valid."""
     may_overflow: bool = False
     """
-    Whether a Unix time is valid even if its milliseconds exceed 64 bits, as old versions of the
-    state machine allowed.
+    Whether to accept a Unix time that does not fit into 64 bits when converted to milliseconds. Old
+    versions of the state machine accepted such times.
     """
 
     def span(self, word: str, name: str, now: int | None) -> Span:
@@ -181,8 +184,9 @@ def short(what: str, characters_max: int, unpacked: Callable[[str], str] = str) 
     """
     Return a converter that refuses a text with more than *characters_max* characters.
 
-    If the text is too long as it is, the function *unpacked* decodes it, and it is measured again.
-    *what* names the argument in the error.
+    A text may be longer in its encoded form than it really is. So a text that seems too long is
+    decoded with the function *unpacked*, and measured again. *what* names the argument in the error
+    message.
     """
 
     def checked(text: str) -> str:
@@ -208,17 +212,17 @@ KINDS: Mapping[str, Kind] = {
 }
 """The converters that many commands share, by the argument's name in the usage line."""
 VALUES = ("value", "expected", "new", "message", *_ELEMENTS)
-"""The names of the arguments that are values, so that binary data in them is held in base64."""
+"""The names of the arguments that are values. Binary data in these arguments is held in base64."""
 SUPPLIED = ("now", "draw", "bytes_max")
 """The names of the optional last arguments that the receiving server fills in."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CountingForm(CommandForm):
-    """The form of a command in which one argument says how many keys follow it."""
+    """Describes a command in which one argument says how many keys follow it."""
 
     numkeys: int
-    """The position of that argument, counted from 0."""
+    """The position of the ``numkeys`` argument among the command's arguments, counted from 0."""
 
     @override
     def keys(self, command: Command) -> tuple[str, ...]:
@@ -267,10 +271,10 @@ class Syntax:
         check: Callable[[Command], None] | None = None,
     ) -> None:
         """
-        Prepare for *usage*, with the converters in *kinds*.
+        Set up a parser for the syntax in *usage*, with the argument converters in *kinds*.
 
-        If a function *check* is given, it validates the command by raising FailedError, and the
-        options are passed on unparsed.
+        If the function *check* is given, the options are not parsed but passed on as they are.
+        *check* then gets the whole command, and must raise FailedError if it is invalid.
         """
         self.usage, self.name, self.kinds, self.check = usage, usage.name, kinds, check
         self.capitals: Callable[[str], str] = self._kind(CAPITALS)
@@ -345,7 +349,7 @@ class Syntax:
         )
 
     def is_value(self, place: int) -> bool:
-        """Tell whether the argument at *place*, counted from 0, is a value, not a key or name."""
+        """Tell whether the argument at index *place* is a data value, as opposed to, say, a key."""
         if self.repeated and self.options:
             # This also reports options and numbers as values. That does no harm, because ASCII text
             # is encoded in the same way whether it is a value or not.
@@ -432,7 +436,7 @@ class Syntax:
         return self._positional[:lead] + self._further * count + self._positional[lead:]
 
     def _words_in(self, command: Command) -> Iterable[_Word]:
-        """Return the arguments of *command* in the order of the usage, each with its converter."""
+        """Return a (converter, input) pair for each argument, in the order of the usage line."""
         if len(command) <= len(self.needed) + (self._numkeys is not None):
             raise self._wrong_number()
         if self._numkeys is not None:
@@ -473,9 +477,10 @@ class Syntax:
 
     def _options_in(self, words: Command, numkeys: int = 0) -> list[_Word]:
         """
-        Parse the options in *words*; return a converter and its input for each pair of brackets.
+        Parse the options in *words* into a list of (converter, input) pairs.
 
-        An option that takes one argument for each key, such as WEIGHTS, takes *numkeys* of them.
+        The list has one item for each bracketed group in the usage line. An option that takes one
+        argument per key, such as WEIGHTS, consumes *numkeys* arguments.
         """
         chosen: list[_Word] = [(str, None)] * len(self._brackets)
         left = iter(words)

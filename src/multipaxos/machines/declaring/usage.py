@@ -1,12 +1,16 @@
 """
-Parses usage lines, for the parsers of commands, the manual's tables and random workloads.
+Parses usage lines, which give a command's syntax, such as ``HDEL key field [field ...]``.
 
-    GET, key                a word in capitals stands for itself; any other is an argument
-    LEFT|RIGHT              one of these words
+The parsed lines are used to parse commands, to build the manual's tables, and to generate random
+workloads. The notation is::
+
+    GET                     a word in capitals is a keyword, and must be given literally
+    key                     any other word is the name of an argument
+    LEFT|RIGHT              one of these keywords
     [NX | EX seconds]       at most one of these alternatives; brackets may be nested
-    <NX | EX seconds>       exactly one of them
-    [field value ...]       these arguments, any number of times
-    [WEIGHTS weight ...]    the last argument, at least once
+    <NX | EX seconds>       exactly one of these alternatives
+    [field value ...]       this group of arguments, any number of times
+    [WEIGHTS weight ...]    the keyword once, and then the argument one or more times
 
 Neighbouring options may be given in any order. Outside brackets, `` | `` separates subcommands.
 """
@@ -33,7 +37,7 @@ class Brackets(NamedTuple):
     """One pair of brackets in a usage line."""
 
     alternatives: list["Parts"]
-    """The alternatives inside the brackets, which ``|`` separates."""
+    """The alternatives inside the brackets. In the usage line, they are separated by ``|``."""
     is_needed: bool
     """Whether one of the alternatives must be given: true for ``<...>``, false for ``[...]``."""
 
@@ -44,9 +48,9 @@ class Options(NamedTuple):
     brackets: list[Brackets]
     by_word: dict[str, "Parts"]
     """
-    Each alternative by its keyword.
+    Maps the keyword that begins an alternative, such as ``EX``, to that alternative.
 
-    An alternative that begins with an argument, and so has no keyword, is under the empty string.
+    If an alternative begins with an argument and not a keyword, its key is the empty string.
     """
 
 
@@ -63,9 +67,9 @@ class Usage(NamedTuple):
     """The command's name."""
     variants: list[Parts]
     """
-    The parts after the name, for each subcommand.
+    The parsed syntax that follows the command's name, with one list for each subcommand.
 
-    A command without subcommands has one variant.
+    For a command without subcommands, there is just one list.
     """
 
 
@@ -88,7 +92,7 @@ def subcommand_of(parts: Parts) -> str:
 
 
 def needed_names(parts: Parts) -> list[str]:
-    """Return the words and arguments of *parts* that stand outside all brackets."""
+    """Return the mandatory keywords and argument names in *parts*, ignoring ``<...>`` choices."""
     names = []
     for part in parts:
         if isinstance(part, str):
@@ -99,18 +103,18 @@ def needed_names(parts: Parts) -> list[str]:
 
 
 def leading_names(parts: Parts) -> list[str]:
-    """Return the words and arguments of *parts* that precede the first brackets."""
+    """Return the keywords and argument names in *parts* that precede the first brackets."""
     count = len([*takewhile(lambda part: isinstance(part, str), parts)])
     return needed_names(parts[: count + 1])
 
 
 def brackets_in(parts: Parts) -> list[Brackets]:
-    """Return the outermost brackets of *parts*, except for repetitions."""
+    """Return the outermost bracket pairs in *parts*, omitting repetitions like ``[key ...]``."""
     return [one for part in parts if isinstance(part, Options) for one in part.brackets]
 
 
 def all_names(parts: Parts) -> Iterator[str]:
-    """Yield all words and arguments of *parts*, at any depth."""
+    """Yield all keywords and argument names in *parts*, including those in nested brackets."""
     for part in parts:
         if isinstance(part, Options):
             for brackets in part.brackets:
@@ -121,13 +125,17 @@ def all_names(parts: Parts) -> Iterator[str]:
 
 
 def words_min(parts: Parts) -> int:
-    """Return the smallest number of words that fit *parts*."""
+    """Return the smallest number of arguments, counting keywords, that can match *parts*."""
     needed = (one.alternatives for one in brackets_in(parts) if one.is_needed)
     return len(needed_names(parts)) + sum(min(map(words_min, each)) for each in needed)
 
 
 def words_max(parts: Parts) -> float:
-    """Return the largest number of words that fit *parts*, which is infinite if any repeat."""
+    """
+    Return the largest number of arguments, counting keywords, that can match *parts*.
+
+    The result is infinite if an argument may be repeated.
+    """
     if any(isinstance(part, Repetition) for part in parts):
         return inf
     longest = (max(map(words_max, one.alternatives)) for one in brackets_in(parts))
@@ -135,7 +143,7 @@ def words_max(parts: Parts) -> float:
 
 
 def _alternatives(tokens: Iterator[str]) -> list[Parts]:
-    """Take *tokens* up to a closing bracket, and return the parts of each alternative."""
+    """Consume *tokens* up to a closing bracket, and return the parsed alternatives."""
     found: list[Parts] = [[]]
     for word in takewhile(lambda word: word not in ("]", ">"), tokens):
         if word == "|":
@@ -151,9 +159,10 @@ def _alternatives(tokens: Iterator[str]) -> list[Parts]:
 
 def _repeating(names: list[str]) -> Parts:
     """
-    Return the parts for brackets in which ``...`` follows these *names*.
+    Return the parsed form of a repetition, given the *names* that precede its ``...``.
 
-    If the first name is a keyword, only the last name is repeated; otherwise all are.
+    If the first name is a keyword, as in ``[WEIGHTS weight ...]``, only the last name is repeated.
+    Otherwise, as in ``[field value ...]``, the whole group is repeated.
     """
     if names[0].islower():
         return [Repetition(names, least=0)]
@@ -162,10 +171,10 @@ def _repeating(names: list[str]) -> Parts:
 
 def _add(parts: Parts, brackets: Brackets) -> None:
     """
-    Append a pair of *brackets* to *parts*.
+    Append a pair of *brackets* to *parts*, merging it with the end of *parts* where possible.
 
-    A repetition such as ``[field ...]`` merges with the same names just before it. Options merge
-    with neighbouring options.
+    For example, ``field [field ...]`` becomes one Repetition that must be given at least once, and
+    ``[NX] [GET]`` becomes one Options object.
     """
     first = brackets.alternatives[0][0]
     if isinstance(first, Repetition):

@@ -1,7 +1,8 @@
 """
-The keyspace, which is all that a command sees of the state, and how the state is stored.
+How the state is stored, and the keyspace: the interface through which commands access the state.
 
-Begin with ``keyspace.py``. Its class is built from the base classes in ``work.py``, ``draft.py``,
-``page_store.py``, ``search.py`` and ``selection.py``. ``entries.py``, ``pages.py``,
-``databases.py`` and ``flat.py`` describe the stored data.
+Begin with ``keyspace.py``. Its class, Keyspace, is built from the base classes in ``work.py``,
+``draft.py``, ``page_store.py``, ``search.py`` and ``selection.py``.
+
+The stored data is described in ``entries.py``, ``pages.py``, ``databases.py`` and ``flat.py``.
 """

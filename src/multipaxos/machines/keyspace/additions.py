@@ -1,9 +1,10 @@
 """
-The words that a server appends to a client's command. No client can send such words itself.
+The extra arguments ("words") that a server appends to a client's command.
 
-The last word is a *tag* that names the command's database, unless that is 0. Before it may stand
-one word with two numbers: the server's limit on the size of values, and by how many bytes the
-command may exceed the quota. The space beyond the quota is called the *reserve*.
+There are at most two, and no client can send them itself. The first holds the server's limit on the
+size of values. It may also hold the *reserve*: the number of bytes by which the command may exceed
+the storage quota. The second is a *tag* that names the command's database. Commands for database 0
+have no tag.
 
 >>> split_additions(with_additions(("SET", "k", "v"), Additions(database=1, reserve=500)))
 (('SET', 'k', 'v'), Additions(database=1, bytes_max=16777216, reserve=500))
@@ -54,9 +55,10 @@ def split_additions(command: Command) -> tuple[Command, Additions]:
 
 def without_limit(command: Command) -> tuple[Command, int | None]:
     """
-    Remove the word with the limit on values from *command*; return the rest and the limit.
+    Return *command* without the appended limit on the size of values, and that limit.
 
-    The limit is None if there is no such word. The database's tag must have been removed already.
+    The limit is None if the command has none. The limit is looked for in the last argument, so the
+    caller must first remove the tag that names the database.
     """
     if not command[-1].startswith(LIMIT):
         return command, None

@@ -1,9 +1,9 @@
 """
-Codings: how each version of the built-in machines stores bytes, and which limits it has.
+How each version of the built-in state machines stores bytes as text, and which limits it has.
 
-Commands call these functions through their keyspace, so the same command code can replay the log of
-any version. :mod:`multipaxos.machines.texts` explains the *packed* (base64) and the *escaped* form
-of bytes.
+A *coding* holds the conversion functions and the limits of one version. Commands take both from the
+coding of the running version, so the same command code can replay the log of any version.
+:mod:`multipaxos.machines.texts` explains the *packed* (base64) and the *escaped* form of bytes.
 
 *Work* is an estimate of the time that commands take, in units of about a nanosecond.
 """
@@ -25,7 +25,7 @@ from multipaxos.machines.texts.sizes import (
 
 
 class Coding(NamedTuple):
-    """The functions on texts that one version uses, and the limits and features of its commands."""
+    """The text conversions, limits and features of one version of the built-in state machines."""
 
     bytes_of: Callable[[str], bytes] = texts.bytes_of
     value_of: Callable[[bytes], str] = compact_value_of
@@ -36,13 +36,13 @@ class Coding(NamedTuple):
     spelled: Callable[[str], str] = texts.spelled
     length_of: Callable[[str], int] = texts.length_of
     size_of: Callable[[str], int] = texts.length_of
-    """Returns the size of a value, as it counts against ``size_max``."""
+    """A function that measures a value in bytes, for comparison with ``size_max``."""
     size_max: float = VALUE_LIMIT_DEFAULT
-    """The default limit on the size of a value that a command builds."""
+    """The default limit on the size of a value that a command builds, in bytes."""
     takes_large_requests: bool = True
     """
-    Whether this version has the higher limits for large requests. A collection then accepts
-    elements of more than 4 MiB, and a command with many arguments may spend extra work.
+    Whether this version has the higher limits for large requests. If so, a collection accepts
+    elements of more than 4 MiB, and a command with many arguments is allowed more running time.
     """
     search_work_max: float = 64_000_000
     """
@@ -51,7 +51,10 @@ class Coding(NamedTuple):
     It is enough for the longest queue that our client library can build.
     """
     long_bytes: float = 8192
-    """The size above which storing a value counts as extra work, even if no memory is copied."""
+    """
+    A threshold in bytes. A write that grows the state by more than this is charged extra running
+    time, even if it only stores a reference to an existing value and copies no memory.
+    """
     heads: tuple[str, ...] = (HEAD,)
     """
     The prefix that marks a stored text as a collection, in a tuple for ``str.startswith``.
@@ -66,7 +69,10 @@ class Coding(NamedTuple):
     did up to version 7.
     """
     has_compact_order: bool = True
-    """Whether small collections are read in the order of Redis' compact encodings."""
+    """
+    Whether a small collection returns its elements in the same order as in Redis, where the order
+    results from a compact encoding such as intset or listpack.
+    """
 
     @property
     def is_bytewise(self) -> bool:
@@ -74,7 +80,11 @@ class Coding(NamedTuple):
         return self.spelled is not str
 
     def joined(self, key: str, ending: str) -> str:
-        """Return the key whose bytes are those of *key*, followed by the escaped text *ending*."""
+        """
+        Return *key* with the suffix *ending* appended, as if their bytes were concatenated.
+
+        In *ending*, bytes that are not valid UTF-8 must be escaped, and not encoded in base64.
+        """
         return self.from_escaped(self.as_escaped(key) + ending)
 
 
@@ -88,8 +98,10 @@ SMALL_REQUESTS = TODAY._replace(
     takes_large_requests=False,
 )
 """
-The coding from which those of versions 1 to 7 are derived. Its limit on values is lower than
-today's, and applies to a value's size as JSON, including escapes.
+The common basis for the codings of versions 1 to 7.
+
+Its limit on the size of values is lower than in the newest version. A value is measured in its JSON
+form, including escapes.
 """
 
 BY_UNICODE = SMALL_REQUESTS._replace(asks_unicode=True, has_compact_order=False)
@@ -104,7 +116,8 @@ FREE_COPIES = BY_UNICODE._replace(long_bytes=inf, has_databases=False)
 """
 The coding of version 6.
 
-It had one database, and copying a long value to another key counted as no work.
+That version had only one database. Copying a long value to another key was free: it did not count
+against a request's limit on running time.
 """
 
 STRINGS_ONLY = FREE_COPIES._replace(heads=())
@@ -116,8 +129,8 @@ BY_CHARACTER = STRINGS_ONLY._replace(
 """
 The coding of version 4.
 
-It matched and joined keys by characters instead of bytes, and only some of its commands enforced
-the limit on values.
+That version treated keys as characters, not bytes, when it matched them against patterns or
+appended suffixes to them. Only some of its commands enforced the limit on the size of values.
 """
 
 
@@ -136,7 +149,7 @@ def _unpacked(bytes_of: Callable[[str], bytes], value_of: Callable[[bytes], str]
 
 
 ESCAPED = _unpacked(escapes.bytes_of, escapes.text_of)
-"""The coding of versions 2 and 3, which stored binary values escaped, never in base64."""
+"""The coding of versions 2 and 3, which escaped the bytes of binary values and used no base64."""
 
 VERBATIM = _unpacked(str.encode, bytes.decode)
 """The coding of version 1, whose values had to be valid UTF-8."""

@@ -1,10 +1,11 @@
 """
 Databases 0 to 15. Each is a Map of its own, so that FLUSHDB can drop one in a single step.
 
-The state itself is database 0, and one hidden entry in it holds the other databases that are not
-empty. Each of those has a *tag*, a short string that no client can send. A command for such a
-database has the tag as its last word. Where keys of several databases are mixed, each goes by its
-*stored name*, which is the tag followed by the key. The functions of commands see only plain keys.
+The state itself is database 0. One hidden entry in it holds databases 1 to 15, omitting empty ones.
+Each of these 15 has a *tag*, a short string that no client can send. A command for one of them
+carries the tag as its last argument. Where keys of several databases are mixed, each key goes by
+its *stored name*, which is the tag followed by the key. The functions that implement commands see
+only plain keys.
 
 >>> untagged(tagged(("GET", "key"), 1)), split_name(stored_name(1, "key"))
 ((('GET', 'key'), 1), (1, 'key'))
@@ -41,7 +42,11 @@ class Flushed(NamedTuple):
     databases: frozenset[int]
     """The numbers of the databases that were cleared."""
     names: tuple[str, ...]
-    """The stored names of the keys that may have been written, or that have survived the flush."""
+    """
+    The keys that may have been written, and the keys that have survived the flush.
+
+    Each key has the prefix that identifies its database: see :func:`stored_name`.
+    """
 
 
 def tagged(command: Command, database: int) -> Command:
@@ -59,7 +64,8 @@ def runs_of(commands: Sequence[Command]) -> Iterator[tuple[int, list[Command]]]:
     """
     Split *commands* into series of consecutive commands for the same database.
 
-    Yield that database and the commands of each series, without their tags.
+    For each series, yield the database's number and the commands. The last argument that named the
+    database (the tag) is removed from each command.
     """
     numbers: Iterator[Any] = map(_NUMBERS.get, map(itemgetter(-1), commands), repeat(0))
     for database, pairs in groupby(zip(commands, numbers, strict=True), itemgetter(1)):
@@ -68,7 +74,7 @@ def runs_of(commands: Sequence[Command]) -> Iterator[tuple[int, list[Command]]]:
 
 
 def stored_name(database: int, key: str) -> str:
-    """Return *key* with the tag of *database* in front, which makes it unique in the state."""
+    """Return a name that is unique across databases: a prefix for *database*, then *key*."""
     return TAGS[database] + key
 
 
@@ -79,7 +85,7 @@ def split_name(name: str) -> tuple[int, str]:
 
 
 def others_in(state: State) -> Entries:
-    """Return the databases of *state* other than 0, as a Map by their numbers as strings."""
+    """Return a Map of the databases in *state* other than 0. Its keys are ``"1"``, ``"2"``, etc."""
     entry = state.get(OTHERS) if type(state) is Map else None
     return entry[0] if type(entry) is tuple and entry and type(entry[0]) is Map else _EMPTY
 
@@ -99,13 +105,17 @@ def entries_of(state: State, database: int) -> Entries:
 
 
 def only(state: State, database: int) -> Entries:
-    """Return the entries of *database*, without the hidden entry that holds the others."""
+    """Return the entries of *database*, without the hidden entry that holds databases 1 to 15."""
     entries = entries_of(state, database)
     return entries.delete(OTHERS) if others_in(entries) else entries
 
 
 def with_databases(state: Entries, changed: Mapping[int, Entries]) -> Entries:
-    """Return *state* with the *changed* databases replaced. Database 0 is not among them."""
+    """
+    Return *state* with some of its databases replaced.
+
+    *changed* maps the number of a database to its new entries. It must not contain database 0.
+    """
     others = dict(others_in(state).items()) | {str(at): one for at, one in changed.items()}
     left = Map({number: entries for number, entries in others.items() if entries})
     return state.set(OTHERS, (left, HIDDEN)) if left else only(state, 0)

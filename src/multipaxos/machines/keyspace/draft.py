@@ -1,5 +1,5 @@
 """
-A working copy of the entries of a state, which commands change.
+A working copy of a state's entries. Commands make their changes in this copy.
 
 *Work* is an estimate of the time that commands take, in units of about a nanosecond. A *page* is a
 node of the tree in which a collection is stored.
@@ -18,7 +18,7 @@ from multipaxos.machines.keyspace.work import Meter, work_to_keep
 
 
 class Draft(Meter):
-    """A private copy of the entries of a state, which is made when the first one changes."""
+    """A private copy of a state's entries. The copying is put off until the first write."""
 
     time: int
     """The time at which the commands run, in microseconds of the clock that all servers share."""
@@ -68,7 +68,11 @@ class Draft(Meter):
         return text_at(self.time, entry) if type(entry) is tuple else entry
 
     def checkpoint(self) -> Callable[[], None]:
-        """Return a function that restores the draft as it is now, including the work spent."""
+        """
+        Return a function that rolls this draft back to its current contents.
+
+        The rollback also restores ``spent``, the estimate of the time that commands have taken.
+        """
         self._all()
         fields, written = vars(self).copy(), len(self.written)
 
@@ -93,8 +97,9 @@ class Draft(Meter):
             if self.growth > self.peak:  # noqa: PLR1730 - max() takes three times as long
                 self.peak = self.growth
             if growth > self.coding.long_bytes:
-                # For a page of a collection, text_at() gives None, so no work is spent here. The
-                # collection's tree records the work for its pages itself.
+                # Add the estimated time for storing a long value. If the entry is a node of a
+                # collection's tree, text_at() gives None and nothing is added, because the tree
+                # accounts for its own nodes.
                 self.spend(work_to_keep(text_at(0, entry) or ""))
 
     def _all(self) -> Entries:

@@ -1,10 +1,12 @@
 """
 How a key's value is stored: as a plain string, or in a tuple together with its expiry.
 
-Times are microseconds of the clock that is replicated with the log, not Unix times. A key can also
-be *tied* to another key, its *anchor*, and then expires when that one does.
+Times are in microseconds, but are not Unix times: they come from a clock that all servers share
+through the replicated log. Instead of having an expiry time, a key can be *tied* to another key,
+its *anchor*. The tied key then expires when its anchor does.
 
-Only the keyspace and the servers examine an entry. Commands treat an expiry as an opaque value.
+Commands treat an expiry as an opaque value. Only the Keyspace class and the server's own code look
+inside an entry.
 """
 
 from collections.abc import Callable
@@ -39,11 +41,13 @@ item is :data:`TIED`, the second item is the anchor: the key that this one expir
 """
 Entry: TypeAlias = str | tuple[Any, ...] | None
 """
-What is stored for a key: a text, or a tuple of the text and the items of its expiry.
+What is stored for a key: ``text``, or ``(text, *expiry)`` if the key has an :data:`Expiry`.
 
-None stands for a missing key. A key may also have a *stamp*, a random version id that lasts until
-the key is next written. The stamp is the entry's last item, wrapped in a tuple of its own. If a key
-with a stamp does not expire, its entry has :data:`TIED` as the expiry time, but no anchor.
+None stands for a missing key.
+
+A key may also have a *stamp*, a random version id that lasts until the key is next written. Its
+entry is then ``(text, *expiry, (stamp,))``. If a key has a stamp but never expires, its entry is
+``(text, TIED, (stamp,))``, where :data:`TIED` serves as a time that is never reached.
 """
 Entries: TypeAlias = Map[str, Any]
 """The :data:`Entry` of each key."""
@@ -59,7 +63,11 @@ class Span(NamedTuple):
 
 
 def by_key(state: Any) -> Entries:
-    """Return *state* as a Map by key. A state that is a single value goes under the empty key."""
+    """
+    Return *state* as a Map from keys to entries.
+
+    If *state* is a single value and not a Map, the result has that value under the key ``""``.
+    """
     if type(state) is Map:
         return state
     return Map() if state is None else Map({"": state})
@@ -81,7 +89,7 @@ def expiry_of(entry: Entry) -> Expiry:
 
 
 def is_held(entry: object) -> bool:
-    """Tell whether *entry* looks like a held lock, or a similar claim, of our client library."""
+    """Tell whether *entry* looks like a lock (or similar) that is held via our client library."""
     text = entry[0] if type(entry) is tuple and entry else None
     return type(text) is str and text.startswith(HELD)
 

@@ -1,12 +1,15 @@
 """
-Presents all databases of a state as one mapping, which can be saved and sent in slices.
+Presents all databases of a state as one flat mapping, which can be saved and sent in slices.
 
 Each key appears under its *stored name*: a short prefix that names its database (the *tag*),
-followed by the key. The hidden entry that normally holds databases 1 to 15 is only an empty marker
-in this form. If that marker is missing, every name is taken as a plain key of database 0, even if
-it looks tagged, because early versions and users' own state machines allow any key.
+followed by the key.
 
-A *page* is a node of the tree in which a collection is stored, and is a hidden entry too.
+In a state, databases 1 to 15 are nested in one hidden entry. In the flat mapping, that entry is
+replaced by an empty marker. If a mapping has no such marker, all its names are taken as plain keys
+of database 0, even those that seem to begin with a tag. The reason is that early versions and
+users' own state machines allow any key.
+
+A *page* is a node of the tree in which a collection is stored. Pages are hidden entries too.
 """
 
 from collections import defaultdict
@@ -37,28 +40,30 @@ _MARK = "", HIDDEN
 
 def flat(state: State) -> Any:
     """
-    Return a view of all databases in *state* as one mapping by stored name.
+    Return a view of all databases in *state* as one mapping.
 
-    If it has only database 0, return *state* itself.
+    In the view, a key outside database 0 has a prefix that identifies its database. If *state* has
+    only database 0, return *state* itself.
     """
     return _Flat(state) if type(state) is Map and OTHERS in state and others_in(state) else state
 
 
 def entry_count(state: State) -> int:
     """
-    Return the number of entries in all databases, including the pages of collections.
+    Return the number of entries in all databases; 0 if *state* is not a Map.
 
-    Return 0 unless *state* is a Map.
+    The count includes the hidden entries (pages) that hold the elements of collections.
     """
     return len(state) + sum(map(len, others_in(state).values())) if type(state) is Map else 0
 
 
 def changed_pages(then: Entries, now: Entries, names: Iterable[str]) -> Iterator[str]:
     """
-    Yield the stored names of the hidden entries that differ between *then* and *now*.
+    Yield the names of the internal entries that differ between the states *then* and *now*.
 
-    These are mostly pages of collections. *names* are the keys in the commands that have led from
-    *then* to *now*.
+    Most internal entries are pages: nodes of the trees in which collections are stored. *names* are
+    the keys used by the commands that ran between the two states. All names, both given and
+    yielded, have the prefix that identifies their database.
     """
     if not (others_in(then) or others_in(now)):
         yield from pages.changed_pages(then, now, names)
@@ -110,7 +115,7 @@ class StateBuilder:
     """Rebuilds a state from the form that :func:`flat` gives, a few entries at a time."""
 
     def __init__(self, state: Entries | None = None) -> None:
-        """Begin with the entries of *state*, if any, which is not changed."""
+        """Begin with a copy of the entries of *state*, or with no entries if *state* is None."""
         self._parts = defaultdict[int, Any](Map().mutate)
         """The entries of each database so far, as a mutable Map, by the database's number."""
         self._parts.update({at: part.mutate() for at, part in _parts_of(state or Map()).items()})
@@ -121,7 +126,7 @@ class StateBuilder:
         return key in entries
 
     def update(self, some: Mapping[str, State]) -> None:
-        """Add or replace *some* entries."""
+        """Add or replace the entries that the mapping *some* holds."""
         if not any(map(str.startswith, some, repeat(TAG))):
             self._parts[0].update(some)
             return
@@ -134,7 +139,7 @@ class StateBuilder:
         entries[key] = entry
 
     def remove(self, names: Iterable[str]) -> None:
-        """Remove the entries of those *names* that have one."""
+        """Remove the entry of each name in *names*; ignore names that have no entry."""
         for entries, key in map(self._place_of, names):
             entries.pop(key, None)
 

@@ -1,10 +1,11 @@
 """
 The keyspace: the interface through which commands read and change the state.
 
-A key holds a text. That is either a string's value, in which binary data is *packed* in base64
-(:mod:`multipaxos.machines.texts`), or the *head* of a collection: a short summary that refers to
-the *pages* with its elements (:mod:`.pages`). *Work* is an estimate of the time that commands take,
-in units of about a nanosecond.
+Every key holds a text. For a Redis string, the text is the value, and a binary value is *packed* in
+base64 (:mod:`multipaxos.machines.texts`). For a collection, the text is its *head*: a short summary
+that refers to the *pages*, the tree nodes that hold the elements (:mod:`.pages`).
+
+*Work* is an estimate of the time that commands take, in units of about a nanosecond.
 """
 
 from collections.abc import Callable, Iterable
@@ -86,10 +87,10 @@ class Keyspace(PageStore, KeySearch, Selection):
         self, state: State, time: int, coding: Coding, sized: SizedState | None = None
     ) -> None:
         """
-        Begin with a *state*, which is never changed.
+        Begin with the contents of *state*. Writes go to a copy, so *state* is never changed.
 
-        *sized* has the size of the state, and lists the few keys that may survive a FLUSHDB, such
-        as held locks. Without *sized*, FLUSHDB must visit all keys to find those.
+        *sized*, if given, holds the size of the state and a list of the few keys that may survive a
+        FLUSHDB, such as held locks. Without that list, FLUSHDB must visit all keys to find them.
         """
         if type(state) is not Map:
             state, sized = by_key(state), None
@@ -97,10 +98,11 @@ class Keyspace(PageStore, KeySearch, Selection):
         self.coding = coding
         self.size_max = coding.size_max
         """
-        The limit on the size of a value that the running command stores.
+        The limit, in bytes, on the size of a value that the running command stores.
 
-        A larger value is still allowed if the command's arguments or keys already hold a value at
-        least as large, because that value has passed the limit of some server before.
+        A value over the limit is still allowed if it is no larger than one of the command's
+        arguments, or than the existing value of one of its keys. Some server has already accepted a
+        value of that size.
         """
         self.notable = sized.notable if sized else None
         self.written = []
@@ -126,7 +128,8 @@ class Keyspace(PageStore, KeySearch, Selection):
         """
         Return the value of *key* in its stored form; None if it is missing.
 
-        Raises FailedError if the key holds a collection, as do the other methods that read a value.
+        If the key holds a collection, raise FailedError with Redis' WRONGTYPE error. The methods
+        that build on this one, such as :meth:`read`, do the same.
         """
         value = self.stored(key)
         if value and value.startswith(self.coding.heads):
@@ -154,11 +157,11 @@ class Keyspace(PageStore, KeySearch, Selection):
         return head_in(self.entry(key), self.time) if self.coding.heads else None
 
     def holds(self, key: str, value: str) -> bool:
-        """Tell whether *key* has the same bytes as *value*."""
+        """Tell whether the value stored at *key* equals *value*, byte for byte."""
         found, wanted = self.get(key), self.coding.as_value(value)
         if found and found != wanted and texts.is_packed(wanted) and len(found) < len(wanted):
-            # A binary value that version 3 of the state machine wrote may still be escaped instead
-            # of packed.
+            # Version 3 of the state machine stored binary values with escapes, not in base64. The
+            # stored value may be that old, so convert it to the current form before comparing.
             found = self.coding.as_value(found)
         return found == wanted
 
@@ -177,7 +180,11 @@ class Keyspace(PageStore, KeySearch, Selection):
         return self.coding.bytes_of(text)[begin:end]
 
     def value_of(self, data: bytes) -> str:
-        """Return the text that stores *data* as a value, and record the work of converting it."""
+        """
+        Convert *data* to the text form in which values are stored.
+
+        The estimated time of the conversion counts against the request's limit on running time.
+        """
         value = self.coding.value_of(data)
         self.spend(work_to_copy(value))
         return value
@@ -188,7 +195,11 @@ class Keyspace(PageStore, KeySearch, Selection):
         return expiry_of(entry) if type(entry) is tuple and self.time < entry[1] else ()
 
     def left(self, expiry: Expiry) -> int | None:
-        """Return the microseconds until *expiry*; None if it is empty or depends on another key."""
+        """
+        Return the number of microseconds until *expiry*.
+
+        Return None if *expiry* has no time: the key never expires, or expires with another key.
+        """
         return expiry[0] - self.time if expiry and expiry[0] != TIED else None
 
     def has_reached(self, time: int) -> bool:
@@ -210,7 +221,7 @@ class Keyspace(PageStore, KeySearch, Selection):
         self.written.append(TAGS[self.database] + key)
 
     def untouch(self) -> None:
-        """Undo the last :meth:`touch`, for a write that changes nothing and that WATCH ignores."""
+        """Undo the last :meth:`touch`, so that WATCH ignores a write that has changed nothing."""
         self.written.pop()
 
     def ending(self, span: Span) -> Expiry:
@@ -230,15 +241,16 @@ class Keyspace(PageStore, KeySearch, Selection):
 
     def write(self, key: str, data: bytes, *, added: int, size_max: int | None = None) -> None:
         """
-        Give *key* the value *data*, and keep its expiry.
+        Set the value of *key* to *data*, and keep the key's expiry.
 
-        At most *added* bytes of *data* differ from the old value. Raises FailedError if the value
-        would be too large. *size_max* replaces the usual limit.
+        *added* is an upper bound on the number of bytes in *data* that differ from the old value.
+        Raise FailedError if the new value is too large. The limit is *size_max* if given, or else
+        ``self.size_max``.
         """
         value, limit = self.value_of(data), self.size_max if size_max is None else size_max
         if ESCAPE_BYTES_MAX * len(value) + _QUOTES > limit:
-            # Measuring a value takes much longer than copying it. So in a series of changes to one
-            # value, an upper bound is carried along, and the value is measured only when that
+            # Measuring a value takes much longer than copying it. So during a series of changes to
+            # one value, keep an upper bound on its size, and measure the value only when the bound
             # exceeds the limit.
             last, size = self._measured
             size += ESCAPE_BYTES_MAX * added
@@ -254,9 +266,10 @@ class Keyspace(PageStore, KeySearch, Selection):
 
     def put_head(self, key: str, head: str | None, expiry: Expiry) -> None:
         """
-        Store the new *head* of the collection at *key*; None deletes the key.
+        Store *head*, the new summary of the collection at *key*. If *head* is None, delete the key.
 
-        The old head's pages are not freed, because the new head goes on using them.
+        The tree nodes (pages) that the old summary refers to are not freed, because the new summary
+        goes on using them.
         """
         old = self.entry(key)
         if head and type(old) is str:
@@ -296,11 +309,11 @@ class Keyspace(PageStore, KeySearch, Selection):
 
     def copy(self, key: str, new_key: str, database: int | None, *, replaces: bool) -> bool:
         """
-        Copy what *key* holds to *new_key*, with its expiry; return whether that was done.
+        Copy the value and expiry of *key* to *new_key*; return whether the copy was made.
 
-        *new_key* is in *database*, or in the selected one if that is None. An existing key is
-        overwritten only if *replaces* is true. A command must call this before it writes anything
-        else.
+        The copy goes to *database*, or to the selected database if *database* is None. An existing
+        *new_key* is overwritten only if *replaces* is true. A command must call this method before
+        it makes any other write.
         """
         database = self.database if database is None else database
         if (database, new_key) == (self.database, key):
@@ -326,8 +339,8 @@ class Keyspace(PageStore, KeySearch, Selection):
                 self.touch(new_key)
                 self._store(new_key, (text, *expiry) if expiry else text)
         except FailedError:
-            # The journal does not record databases, so undo while the target database is still
-            # selected.
+            # The undo log does not record which database a write went to. So undo now, while the
+            # target database is still selected.
             self.undo()
             raise
         finally:
@@ -338,10 +351,11 @@ class Keyspace(PageStore, KeySearch, Selection):
         """
         Remove those keys in *names* that have expired; return how many there were.
 
-        A key can be tied to another key, in order to expire with it. It counts as expired once that
+        A key can be set to expire together with another key. Such a key counts as expired once the
         other key is gone.
         """
-        self.new_era = object()  # Make the server look up the expiry of each key that stays.
+        # A new marker makes the server look up the expiry again for the keys that are not removed.
+        self.new_era = object()
         named = dict.fromkeys(names)
         ends = [due(self.entry, self.entry(key)) for key in self.visiting(named)]
         gone = [*compress(named, (isinstance(end, int) and end <= self.time for end in ends))]
@@ -349,8 +363,9 @@ class Keyspace(PageStore, KeySearch, Selection):
             self._store(key, None)
         for _ in self._each_database():
             if has_pages_to_free(self._before):
-                # Rewriting the bookkeeping page ROLL counts as a change, which makes finish() free
-                # some pages of deleted collections.
+                # Deleted collections have left tree nodes (pages) behind. finish() frees some of
+                # them, but only if something was written. So rewrite the bookkeeping entry at the
+                # key ROLL with its current contents.
                 self.put_page(ROLL, self.page(ROLL))
         return len(gone)
 
@@ -361,9 +376,10 @@ class Keyspace(PageStore, KeySearch, Selection):
 
     def clear(self, spared: Spared = survivors) -> None:
         """
-        Delete all keys of the selected database, except those that the function *spared* keeps.
+        Delete all keys of the selected database, except those that the function *spared* returns.
 
-        By default, the held locks of our client library are kept, but marked as lost.
+        By default, the locks that are held through our client library are kept. Each is marked to
+        show that its holder has lost it.
         """
         entries = self._all()
         notable = notable_in(entries) if self.notable is None else self.notable
@@ -378,7 +394,8 @@ class Keyspace(PageStore, KeySearch, Selection):
             self._entries[OTHERS] = entries[OTHERS]
         for key, entry in left.items():
             if not (self.coding.heads and head_in(entry)):
-                # A collection cannot survive, because its pages are gone.
+                # Restore the spared key only if it is not a collection. The elements of a
+                # collection are in separate entries, which have just been deleted.
                 self.touch(key)
                 self._store(key, entry)
 
@@ -405,9 +422,10 @@ class Keyspace(PageStore, KeySearch, Selection):
 
     def _store(self, key: str, entry: Entry, *, frees: bool = True) -> None:
         """
-        Replace the entry of *key*; None deletes it.
+        Replace the entry of *key* with *entry*. If *entry* is None, delete the key.
 
-        If the key held a collection and *frees* is true, the collection's pages are freed too.
+        If the key held a collection and *frees* is true, also free the tree nodes (pages) that hold
+        the collection's elements.
         """
         old = self._entries.get(key)
         if type(old) is str and type(entry) is str and old.isascii() and entry.isascii():
@@ -443,8 +461,8 @@ class Keyspace(PageStore, KeySearch, Selection):
         )
 
     def _work_to_convert(self, text: str) -> int:
-        # Binary values that version 3 of the state machine wrote may still be in the escaped form
-        # instead of base64, and that form is slow to convert.
+        # Estimate more time for a text with escaped bytes, which is slow to convert. Such texts
+        # remain from version 3 of the state machine, which did not use base64 for binary values.
         is_slow = self.coding.is_bytewise and not text.isascii() and has_escapes(text)
         return ESCAPE_WORK * len(text) if is_slow else work_to_copy(text)
 

@@ -4,8 +4,8 @@ The format of the values that our client library stores in a lock's key.
 Both the servers and the library's recipes (its locks, elections and so on) read and write these
 values only through this module. While a lock is *held*, the value of its key is a text that is
 unique to this one acquisition. Such an acquisition is called a *hold*. FLUSHDB renames the last
-field of that text to ``lost``. A free lock normally has no key. But if an older library has used
-the lock, its key then has a *record* with counters.
+field of that text to ``lost``. A free lock normally has no key. The exception is a lock that an
+older version of the library has used: its key remains, and stores a *record* with counters.
 
 >>> text = held_text('"ann"', since=17, hold_id="5f")
 >>> text
@@ -15,9 +15,9 @@ the lock, its key then has a *record* with counters.
 >>> is_free(record_text(7)), is_free(record_text(7, owner='"ann"'))
 (True, False)
 
-Both texts are JSON, but a state machine never parses JSON: it accepts exactly the layout that is
-written here, and the replay of old logs depends on that. So callers pass names and keys already
-quoted.
+Both kinds of value are JSON, but the servers' state machine never parses JSON. It accepts exactly
+the layout that this module writes, and the replay of old logs depends on that. Callers must pass
+names and keys already quoted as JSON strings.
 """
 
 HELD = '{"holder"'
@@ -31,16 +31,22 @@ def held_text(holder: str, *, since: int, hold_id: str) -> str:
 
 def marked(text: str, mark: str, key: str) -> str:
     """
-    Add a field *mark* with the value *key* to the *text* of a held lock.
+    Return *text*, the value of a held lock, with one more JSON field.
 
-    The new field is inserted before the last one, so that FLUSHDB still recognizes the text.
+    *mark* is the name of the new field, and *key* is its value. The new field is inserted before
+    the last field, because FLUSHDB recognizes a held lock by its last field.
     """
     head, comma, last = text.rpartition(", ")
     return f'{head}, "{mark}": {key}{comma}{last}'
 
 
 def revoked(text: str) -> str | None:
-    """Return the *text* of a held or lost lock, marked as lost; None for any other text."""
+    """
+    Mark a lock's value *text* as lost, by renaming its last field from ``hold`` to ``lost``.
+
+    Return the new value, or *text* itself if it is marked already. Return None if *text* is not the
+    value of a held or lost lock.
+    """
     head, _, last = text.rpartition(", ")
     hold_id = last.removesuffix('"}').rpartition('"')[2]
     has_holder = head.endswith('"') and head[:-1].startswith(f'{HELD}: "') and "\n" not in head
@@ -56,12 +62,16 @@ def _ended(head: str, state: str, hold_id: str) -> str:
 
 
 def record_text(token: int | str, *, owner: str = "null", renewals: int | str = 0) -> str:
-    """Return an older library's record of a lock, which is free unless it has an *owner*."""
+    """
+    Return a lock's value in the format that older versions of the client library use.
+
+    The lock is free unless an *owner* is given.
+    """
     return f'{{"token": {token}, "owner": {owner}, "renewals": {renewals}}}'
 
 
 def is_free(text: str) -> bool:
-    """Tell whether *text* is a record without an owner."""
+    """Tell whether *text* is the value of a free lock, in the format of older library versions."""
     token = text.partition(",")[0].rpartition(" ")[2]
     renewals = text.rpartition(" ")[2].removesuffix("}")
     is_counted = token.isdecimal() and renewals.isdecimal()

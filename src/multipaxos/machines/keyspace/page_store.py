@@ -1,5 +1,5 @@
 """
-Numbers, stores and frees the pages of collections.
+Stores the pages of collections, gives each page a number, and frees unused pages.
 
 A collection is a B+ tree, and a *page* is one of its nodes, stored as a hidden entry of the state.
 The pages of a deleted collection are freed a few at a time, by later writes. Until then, its root
@@ -38,9 +38,10 @@ kept.
 """
 WAITING_MAX = 256
 """
-The most deleted collections that ``ROLL`` lists directly as waiting to be freed.
+The maximum length of the list of deleted collections whose pages are waiting to be freed.
 
-When the list is full, it moves into a page of its own, and only that page is listed.
+The list is kept in the bookkeeping page ``ROLL``. When it is full, its items are moved to a new
+page, and a single reference to the new page replaces them in the list.
 """
 
 
@@ -57,9 +58,10 @@ class PageStore(Draft):
     """How many pages the commands have added."""
     open_trees: dict[str, Any] | None = None
     """
-    The trees of collections that stay open between commands, by key.
+    The tree objects of the collections that earlier commands have changed, by key.
 
-    If this is None, each command stores its tree at once: see ``collections/tree.py``.
+    Later commands reuse these objects, and some of their changes are stored only after the last
+    command. If this is None, each command stores all changes at once: see ``collections/tree.py``.
     """
 
     def page(self, key: str) -> Any:
@@ -120,8 +122,8 @@ class PageStore(Draft):
         """
         Copy the pages *keys* with all their descendants, and return the keys of the copies.
 
-        *find* looks up an entry in the source database. The copies share the strings of the leaves
-        in memory.
+        *find* looks up an entry in the source database. A leaf page is a string, so its copy is the
+        same object as the original.
         """
         pages = [find(key)[0] for key in keys]
         sizes, long_bytes = map(size_of_page, pages), self.coding.long_bytes

@@ -6,9 +6,9 @@ like any value. The pages are the nodes of a B+ tree. A *leaf* holds *records*, 
 line of text, and a *branch* refers to other pages. Each page is an entry of a few kilobytes, so
 code that saves or sends the state in slices handles large collections too.
 
-No client can forge a head or name a page, because their prefixes are not valid in any text that
-stands for a client's bytes. docs/explanation/collections.md gives the reasons for this design, and
-:mod:`multipaxos.machines.collections.tree` has the tree's algorithms.
+No client can forge a head or name a page: heads and page keys begin with prefixes that a client's
+data never has in its stored form. docs/explanation/collections.md gives the reasons for this
+design, and :mod:`multipaxos.machines.collections.tree` has the tree's algorithms.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -33,9 +33,9 @@ ROLL = PAGE
 """
 The key of the bookkeeping page, which exists only while there are other pages.
 
-It has the form of a :data:`Branch`. In place of children, it lists the pages of deleted collections
-that have yet to be freed. In place of the counts of records, it holds the number for the next new
-page, and how many pages there are.
+Like a :data:`Branch`, that page consists of three tuples. The first lists the pages of deleted
+collections that have yet to be freed. The second holds two integers: the number that the next new
+page will get, and the count of existing pages. The third is empty.
 """
 OTHERS = f"{PAGE}databases"
 """The key of the entry that holds databases 1 to 15. It is hidden from clients like a page."""
@@ -50,14 +50,21 @@ CHILD_BYTES = 32
 The fixed number of bytes that each child of a branch counts against the memory quota.
 """
 FIELDS_CHARACTERS = 160
-"""An upper bound on the length of a head, without the leaf that a small collection stores in it."""
+"""
+An upper bound on the length of the fields at the start of a head, in characters.
+
+The head of a small collection can be longer, because the collection's content follows the fields.
+"""
 JOINED_BOUNDS_MIN = 8
 STRING, STREAM = "string", "stream"
 
 Branch: TypeAlias = tuple[tuple[str, ...], tuple[int, ...], tuple[str, ...]]
 """
-An inner page of the tree, as three tuples with an item for each child: the child's key, the number
-of records under it, and a lower bound on those records.
+An inner page of a collection's tree. It consists of three tuples, each with one item per child.
+
+The first holds the key of each child page. The second holds the number of records (stored items)
+under each child. The third holds the separator keys of the B+ tree: for each child, the string at
+which its range of records begins.
 """
 Page: TypeAlias = str | Branch
 """A node of the tree: a leaf, which is a text with one record on each line, or a branch."""
@@ -68,16 +75,16 @@ class Head:
     """
     The summary of a collection, which is stored as a text under the collection's key.
 
-    A small collection has no pages. Its only leaf is then stored at the end of that text: see
-    :func:`leaf_in`. Either way, equal texts mean equal collections.
+    A small collection has no pages. Its content is stored at the end of that text: see
+    :func:`leaf_in`. With or without pages, two collections are equal if their texts are equal.
     """
 
     kind: str
     """The collection's type, as the command TYPE names it."""
     records: int = 0
-    """The number of records in its tree."""
+    """The number of records (the lines of text that store the elements) in the collection."""
     characters: int = 0
-    """The total length of those records."""
+    """The total number of characters in the collection's records (the lines of stored text)."""
     digest: str = ""
     """A running hash of all changes to the collection; empty if it has no pages."""
     root: str = ""
@@ -88,13 +95,18 @@ class Head:
         """
         Parse the stored *text* of a head.
 
-        A leaf at its end is not copied, because a single element may have megabytes.
+        In a small collection, the content follows the head's fields. Only the start of *text* is
+        split, to avoid copying that content: a single element may take megabytes.
         """
         kind, records, characters, digest, root, _ = text[:FIELDS_CHARACTERS].split(" ", 5)
         return cls(kind[len(HEAD) :], int(records), int(characters), digest, root)
 
     def text(self, leaf: str = "") -> str:
-        """Return the text that stores this head, with the only *leaf* of a small collection."""
+        """
+        Return the text that stores this head.
+
+        For a collection too small to have pages, pass its content as *leaf*, to be appended.
+        """
         return (
             f"{HEAD}{self.kind} {self.records} {self.characters} {self.digest} {self.root} {leaf}"
         )
@@ -102,15 +114,19 @@ class Head:
     @property
     def elements(self) -> int:
         """
-        The number of elements.
+        The number of elements in the collection. For a stream, this number has no meaning.
 
-        A sorted set has two records for each element. For a stream, this number has no meaning.
+        A sorted set stores two records for each element, so its count of records is halved.
         """
         return self.records // 2 if self.kind == "zset" else self.records
 
 
 def leaf_in(text: str) -> str:
-    """Return the leaf at the end of the *text* of a head; it is empty if the tree has pages."""
+    """
+    Return the content that a small collection stores at the end of its head, *text*.
+
+    Return an empty string if the collection keeps its content in pages.
+    """
     return text.split(" ", 5)[-1]
 
 
@@ -124,8 +140,8 @@ def size_of_page(page: Page) -> int:
     if isinstance(page, str):
         return len(page)
     children, _, bounds = page
-    # Joining the bounds is quicker than summing their lengths. But a branch with few children may
-    # have bounds of megabytes, which must not be copied.
+    # We need the total length of the strings in bounds. Joining them is quicker than summing their
+    # lengths, but copies them. If there are only a few, each may take megabytes, so we sum instead.
     are_few = len(bounds) < JOINED_BOUNDS_MIN
     return CHILD_BYTES * len(children) + (
         sum(map(len, bounds)) if are_few else len("".join(bounds))
@@ -160,16 +176,17 @@ def head_in(entry: Entry, time: int = 0) -> Head | None:
 def root_in(entry: Entry) -> str:
     """Return the key of the root page of the collection in *entry*; empty if there is none."""
     text = text_at(0, entry)
-    # A head with a root page has no leaf, so it ends in a space. That test saves parsing most other
-    # heads.
+    # A head that names a root page always ends in a space. Checking the last character first avoids
+    # parsing most of the heads that name no root page.
     return Head.parse(text).root if text and text[-1] == " " and text.startswith(HEAD) else ""
 
 
 def stream_counters(find: Callable[[str], Any], text: str) -> list[str]:
     """
-    Return a stream's counters, its length first, given the *text* of its head.
+    Return a stream's counters, given its head, *text*. The first counter is the stream's length.
 
-    They are the fields of its last record. *find* looks up the entry of a page.
+    The counters are stored, separated by tabs, in the last line of the stream's last leaf. *find*
+    looks up the entry of a page.
     """
     root = Head.parse(text).root
     page = find(root)[0] if root else text
@@ -182,9 +199,9 @@ def changed_pages(then: Entries, now: Entries, keys: Iterable[str]) -> Iterator[
     """
     Yield the keys of the pages that differ between the states *then* and *now*.
 
-    *keys* are the keys in the commands that have led from *then* to *now*. Changing a page replaces
-    all branches above it, so the search skips everything under a page that is the same object in
-    both states.
+    Only the collections stored under *keys* are searched, so pass every key that a command has
+    named between the two states. A change to a page also replaces all its ancestors in the tree. So
+    if a page is the same object in both states, the search skips its descendants.
     """
     if ROLL not in then and ROLL not in now:
         return

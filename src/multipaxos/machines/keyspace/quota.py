@@ -25,25 +25,30 @@ from multipaxos.machines.texts import PACKED
 
 MIB = 2**20
 ENTRY_BYTES = 128
-"""The bytes added to the size of each entry's key and value: about its overhead in memory."""
+"""The approximate memory overhead of one entry, in bytes. It is added to each entry's size."""
 ITEM_BYTES = 8
 """The bytes added to the size of each item of a tuple, for its overhead in memory."""
 ROUTINE_CHARACTERS = 512
 """
-The length up to which a value is short: the server does not track the memory that replacing such a
-value frees. See :attr:`SizedState.era`.
+The maximum number of characters in a value that counts as short.
+
+When a short value is overwritten, the server does not track how much memory is freed. See
+:attr:`SizedState.era`.
 """
 
 _OVER_QUOTA = "OOM the state would exceed its quota"
 
 
 class Share(NamedTuple):
-    """The size and the notable keys of one of the databases 1 to 15."""
+    """Facts about one of the databases 1 to 15: its size, and an index of a few special keys."""
 
     bytes: int
     """The size of the database."""
     notable: Entries
-    """Its keys for which :func:`is_notable` is true, as the keys of a Map."""
+    """
+    An index of the database's keys that FLUSHDB or an upgrade must find quickly, such as held
+    locks: see :func:`is_notable`. The Map is used as a set.
+    """
 
 
 NO_SHARE = Share(0, Map())
@@ -62,8 +67,8 @@ class SizedState:
     """The size of the state with all its databases, as it counts against the quota."""
     notable: Entries
     """
-    The few keys of database 0 that FLUSHDB or an upgrade must find, as the keys of a Map: see
-    :func:`is_notable`.
+    An index of the few keys in database 0 that FLUSHDB or an upgrade must find quickly, such as
+    held locks: see :func:`is_notable`. The Map is used as a set.
     """
     era: object = field(compare=False)
     """
@@ -80,7 +85,7 @@ class SizedState:
     The server cannot work this out from the keys in the commands, because pages are hidden.
     """
     others: Mapping[int, Share] = field(default_factory=dict)
-    """The size and the notable keys of each other database that has entries, by its number."""
+    """The size and the index of special keys of each non-empty database except 0, by number."""
 
 
 def sized_state_of(state: State) -> SizedState:
@@ -102,8 +107,9 @@ def size_of(state: State) -> int:
         if state.isascii():
             return len(state)
         if len(state) > ROUTINE_CHARACTERS:
-            # Let the server interrupt a long deletion here. Other commands can be interrupted
-            # whenever they report their estimated cost, but deleting keys reports no cost.
+            # Deleting large values spends its time here, measuring them, so let the server
+            # interrupt the command here. Other commands can be interrupted whenever they report
+            # their estimated cost, but a deletion reports no cost.
             end_if_abandoned()
         return len(state.encode(errors="surrogatepass"))
     if not isinstance(state, tuple):
@@ -114,8 +120,8 @@ def size_of(state: State) -> int:
         and isinstance(state[1], int)
         and isinstance(state[-1], int)
     ):
-        # This is a value with an expiry. The expiry counts no bytes, so that keys can still get one
-        # when the state is full.
+        # This is a value with an expiry. The expiry counts as zero bytes, so that a client can set
+        # an expiry even when the quota is used up.
         return size_of(state[0])
     return ITEM_BYTES * len(state) + sum(map(size_of, state))
 
@@ -124,8 +130,8 @@ def is_notable(key: str, entry: Entry) -> bool:
     """
     Tell whether *key* is one of the few that must be found without visiting all keys.
 
-    These are held locks, which FLUSHDB keeps, and keys in base64, which an upgrade may have to
-    convert.
+    There are two kinds. The keys of held locks must be found because FLUSHDB keeps them. Keys whose
+    names are stored in base64 must be found because an upgrade may have to re-encode the names.
     """
     if key.startswith(PACKED):
         return entry is not None and not is_page(key, entry)
@@ -154,8 +160,8 @@ def _size_of_entry(key: str, item: State) -> int:
         return ENTRY_BYTES + len(key) + len(item)
     if is_page(key, item):
         if type(item[0]) is Map:
-            # This entry holds the other databases. Only their keys count, so that a key has the
-            # same size in every database.
+            # This hidden entry contains databases 1 to 15. Count only their contents, and no
+            # overhead for the databases themselves, so that a key has the same size in any of them.
             return sum(map(size_of, item[0].values()))
         return ENTRY_BYTES + size_of_page(item[0])
     return ENTRY_BYTES + size_of(key) + size_of(item)

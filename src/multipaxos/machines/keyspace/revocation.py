@@ -31,11 +31,11 @@ def survivors(
     time: int, entries: Entries, notable: Entries, coding: Coding = TODAY
 ) -> Iterator[tuple[str, Entry]]:
     """
-    Yield the entries that survive a FLUSHDB of *entries*.
+    Yield the keys and entries that survive a FLUSHDB of *entries*.
 
-    *notable* has the few keys that may be held locks. Each of them that is still held survives,
-    marked as lost. If it belongs to a reader of a read-write lock, the main key of that lock
-    survives too.
+    Only the keys in *notable* are examined, so it must include all held locks. A lock that is still
+    held at *time* survives, marked as lost. A read-write lock has a main key, and one key for each
+    reader. If a reader's key survives, so does the main key.
     """
     for key in notable:
         if is_held(entry := entries[key]) and (text := revoked(entry[0])):

@@ -25,14 +25,14 @@ class KeySearch(Draft):
     """The part of the keyspace that finds keys by pattern."""
 
     order: ScanOrder | None = None
-    """An index of the keys in the order of SCAN, if there is one. It saves visiting all keys."""
+    """An optional index of the keys in SCAN order. With it, SCAN need not visit all keys."""
 
     def matching(self, pattern: str, part: range | None = None) -> Iterator[list[str]]:
         """
         Yield the keys that match *pattern*, a few at a time.
 
-        If *part* is given, yield only those whose checksums are in that range, as one call of SCAN
-        does.
+        If the range *part* is given, yield only the keys whose CRC-32 is in it. Each call of SCAN
+        covers one such range.
         """
         pattern = self.coding.spelled(pattern)
         per_key, per_character = work_to_match(pattern)
@@ -54,8 +54,8 @@ class KeySearch(Draft):
         """
         if not self.coding.is_bytewise or _are_plain(keys):
             return keys
-        # Work is counted only for the keys that are not ASCII, and not for the whole batch. Which
-        # keys share a batch differs between servers, and all servers must arrive at the same total.
+        # Count the estimated time only for the keys that are not ASCII, although all are converted.
+        # All servers must arrive at the same total, but each groups the keys into different lists.
         self.spend(ESCAPE_WORK * sum(map(len, filterfalse(texts.is_plain, keys))))
         return [*map(self.coding.spelled, keys)]
 

@@ -37,11 +37,11 @@ class Selection(Draft):
     """By how many bytes the other databases have grown. ``growth`` includes this amount."""
     notable: Entries | None
     """
-    The notable keys of the selected database, such as the held locks that FLUSHDB keeps; None if
-    they are not known.
+    An index of the selected database's keys that must be found quickly, such as the held locks
+    that FLUSHDB keeps. None if no such index is available.
     """
     _sized: SizedState | None
-    """The initial state with its size, if that was given."""
+    """The initial state together with its size; None if the caller did not supply the size."""
     _parked: dict[int, _Parked] | None = None
     """
     The saved attributes of each database, from when it was last deselected; None until the first
@@ -65,10 +65,11 @@ class Selection(Draft):
 
     def visiting(self, names: Iterable[str]) -> Iterator[str]:
         """
-        Yield each key in *names* without its database's tag, with that database selected.
+        For each of *names*, select the database that it belongs to, and yield the plain key.
 
-        A name without a tag belongs to the database that was selected at first, which is selected
-        again at the end.
+        A name is a key with an optional prefix that identifies a database. A name without a prefix
+        belongs to the database that was selected at first. That database is selected again at the
+        end.
         """
         own = self.database
         for name in names:
@@ -79,9 +80,9 @@ class Selection(Draft):
 
     def shares_after(self, before: SizedState) -> Mapping[int, Share]:
         """
-        Return the sizes and notable keys of databases 1 to 15 after the commands have run.
+        Return the current size and index of special keys of each non-empty database except 0.
 
-        *before* has them for the initial state.
+        *before* supplies the sizes and indexes from before the commands ran.
         """
         if self._parked is None:
             return before.others
@@ -91,7 +92,7 @@ class Selection(Draft):
         return {database: share for database, share in shares.items() if database and share.bytes}
 
     def _each_database(self) -> Iterator[int]:
-        """Select each database that may have entries in turn, and yield its number."""
+        """Go through the databases that may have entries: select each, and yield its number."""
         own = self.select(0)
         for database in sorted({*databases_in(self._before), *(self._parked or ())}):
             self.select(database)
@@ -109,6 +110,10 @@ class Selection(Draft):
         return self._elsewhere - size
 
     def _joined(self, finished: Mapping[int, Entries | None]) -> Entries | None:
-        """Return the state with the *finished* databases; None if none of them has changed."""
+        """
+        Combine the databases into one state. Return None if no database has changed.
+
+        *finished* maps a database's number to its new entries, or to None if it is unchanged.
+        """
         changed = {number: entries for number, entries in finished.items() if entries is not None}
         return with_databases(changed.pop(0, self._before), changed) if changed else None

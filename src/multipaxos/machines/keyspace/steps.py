@@ -21,7 +21,11 @@ KEYS_TOGETHER = 1000
 SORTED_TOGETHER = 4000
 """The approximate number of keys sorted in one step."""
 SAMPLED = 100
-"""The distance between the texts that :func:`in_order` samples to split its input into parts."""
+"""
+The number of input strings per sample that :func:`in_order` takes.
+
+That function uses the samples to split its input into parts of similar size.
+"""
 GROUP_BITS = 12
 """
 The number of leading bits of a key's checksum that choose its group in :class:`ScanOrder`.
@@ -94,11 +98,11 @@ class ScanOrder:
 
 def in_order(texts: list[str]) -> Steps[list[str]]:
     """
-    Return *texts* sorted, in steps; this consumes the list.
+    Sort *texts* in steps, and return a new list. The original list is emptied.
 
-    Chunks are sorted first. Sampled boundaries then cut all chunks, and the items between two
-    boundaries are sorted separately (Shi and Schaeffer, Parallel sorting by regular sampling,
-    1992).
+    First the list is cut into chunks, and each chunk is sorted. Then, for each range of values, the
+    items in that range are collected from all chunks and sorted. The ranges are chosen from a
+    sample of the input (Shi and Schaeffer, Parallel sorting by regular sampling, 1992).
     """
     samples = sorted(texts[::SAMPLED])
     borders = ["", *samples[SORTED_TOGETHER // SAMPLED :: SORTED_TOGETHER // SAMPLED]]

@@ -4,8 +4,9 @@ Counts the *work* of commands: an estimate of their time, in units of about a na
 Work is computed from sizes and counts, never measured with a clock. So all servers count the same,
 and refuse the same commands as too costly.
 
-*Spending* work counts it for the whole request. *Charging* it also counts it against the limit for
-one command, which applies to the work on collections.
+There are two limits: one on all the work of a request, and one on the work that a single command
+does on collections. :meth:`Meter.spend` counts work against the first limit, and
+:meth:`Meter.charge` counts it against both.
 """
 
 from collections.abc import Callable
@@ -19,14 +20,16 @@ KEY_WORK = 600
 FOUND_WORK = 500
 """The extra work, in estimated nanoseconds, for a key that matches a pattern and must be sorted."""
 WIDE_WORK = 6
-"""The work of converting one character of a text that is not ASCII to bytes, or back."""
+"""The work per character of encoding a non-ASCII text as bytes, or of decoding it."""
 ESCAPE_WORK = 50
 """The work of converting one character of a text in which invalid UTF-8 is escaped."""
 PAGE_WORK = 4000
 """The work of adding one node (a page) to the tree of a collection."""
 BYTES_PER_WORK = 2
 """
-The most bytes that a command allocates for each unit of its work, in a result or in the state.
+The most bytes of memory that a command allocates per unit of work.
+
+This covers both the memory for its result and the memory that it adds to the state.
 """
 CHARGE_MAX = 150_000_000
 """The most work, in estimated nanoseconds, that one command may spend on collections."""
@@ -38,7 +41,7 @@ MANY_WORDS = 1000
 """
 The number of words (name and arguments) above which a command is allowed extra work.
 
-It gets WORD_WORK for each word, provided that it copies no stored value.
+A command with more words may spend an extra WORD_WORK per word, unless it copies a stored value.
 """
 WORD_WORK = 40_000
 """
@@ -52,9 +55,10 @@ spend the same amount.
 """
 WORK_BETWEEN_CHECKS = 100_000
 """
-The work between two checks of whether the server has given up on the running commands.
+The amount of work between two checks of whether the running commands must stop.
 
-``Meter.work_max`` is first checked after this much work too, so it must never be set lower.
+They must stop if the server has given up on them, or if they have exceeded ``Meter.work_max``.
+Since the first check only comes after this much work, never set ``work_max`` below this value.
 """
 
 TOO_MANY_ELEMENTS = (
@@ -75,7 +79,12 @@ _IS_ABANDONED = ContextVar[Callable[[], bool]]("is_abandoned", default=lambda: F
 
 
 def abandoning(is_abandoned: Callable[[], bool]) -> Context:
-    """Return a context in which long commands raise AbandonedError once *is_abandoned()*."""
+    """
+    Return a ``contextvars`` context in which long commands can be interrupted.
+
+    Such commands call *is_abandoned* from time to time, and raise AbandonedError if it returns
+    True.
+    """
     context = Context()
     context.run(_IS_ABANDONED.set, is_abandoned)
     return context
@@ -100,7 +109,9 @@ class Meter:
     """How many more bytes of memory the commands may allocate."""
     allowance: float = 0
     """
-    The extra work that the running command may spend on collections; 0 unless a script calls it.
+    The extra work that the running command may spend on collections, beyond the usual limit.
+
+    This is 0 except for commands that come from a script.
     """
     command: Command = ()
     """The command that is running."""

@@ -2,11 +2,11 @@
 Represents bytes as text: clients send bytes, but commands, states and messages hold strings.
 
 Valid UTF-8 is simply decoded. For other bytes there are two forms. In the *escaped* form
-(``escapes.py``), each invalid byte becomes a special character. People can read that, but each such
-character takes four bytes. Keys, patterns and all arguments for a user's own state machine are
-escaped.
+(``escapes.py``), each invalid byte becomes a special character. People can read that form, but each
+special character takes four bytes. Keys and patterns are escaped. So are all arguments that go to a
+user's own state machine.
 
-The *packed* form is the prefix :data:`PACKED` followed by the bytes in base64. The built-in
+The *packed* form is the prefix :data:`PACKED` followed by the bytes in base64. The built-in state
 machines use it for binary values. A key is packed only if its own bytes begin with that prefix.
 
 Code that only stores, sends or compares texts can ignore both forms. Code that examines a key must
@@ -37,7 +37,9 @@ _PACKED_BYTES = PACKED.encode()
 
 def text_of(data: bytes) -> str:
     r"""
-    Return the escaped text that stands for *data*.
+    Decode *data* as UTF-8, turning each invalid byte into a special escape character.
+
+    If *data* happens to begin with the prefix that marks base64 text, encode it in base64 instead.
 
     >>> text_of(b"\xff!")
     '\U0010ffff!'
@@ -49,10 +51,10 @@ def text_of(data: bytes) -> str:
 
 def value_of(data: bytes) -> str:
     r"""
-    Return the text that stores *data* as a value: decoded if it is UTF-8, or else packed.
+    Convert the value *data* to text: decode it if it is UTF-8, or else pack it in base64.
 
-    Data with a zero byte is packed too. A zero would take six bytes in JSON, and is a sign of
-    binary data that only happens to be valid UTF-8.
+    Data that contains a zero byte is always packed, for two reasons. A zero would take six bytes in
+    JSON. And such data is probably binary, even if it happens to be valid UTF-8.
 
     >>> value_of("é".encode()), value_of(b"\xff!")
     ('é', '\x00mpx64:/yE=')
@@ -78,7 +80,9 @@ def ascii_of(data: bytes) -> str:
 
 def bytes_of(text: str) -> bytes:
     r"""
-    Return the bytes that *text* stands for; UnicodeEncodeError for one with lone surrogates.
+    Return the bytes that *text* stands for.
+
+    Raise UnicodeEncodeError if *text* contains lone surrogates.
 
     >>> bytes_of("\U0010ffff!"), bytes_of("\0mpx64:/yE=")
     (b'\xff!', b'\xff!')
@@ -88,8 +92,8 @@ def bytes_of(text: str) -> bytes:
     try:
         return b64decode(text[len(PACKED) :], validate=True)
     except ValueError:
-        # This is not valid base64. An earlier release stored any text unchanged, even one that
-        # began with this prefix.
+        # What follows the prefix is not valid base64, so treat the whole as ordinary text. It can
+        # come from an earlier release, which stored a text unchanged even if it had this prefix.
         return escapes.bytes_of(text)
 
 
@@ -97,7 +101,7 @@ def length_of(text: str) -> int:
     """
     Return how many bytes *text* stands for.
 
-    This takes constant time if it is packed or ASCII.
+    This takes constant time if *text* is ASCII or packed (base64).
     """
     if text.startswith(PACKED):
         return (len(text) - len(PACKED)) // 4 * 3 - text.count("=", -2)
@@ -122,16 +126,16 @@ def as_text(text: str) -> str:
 
 def as_escaped(text: str) -> str:
     """
-    Return the bytes of *text* in the escaped form, even if they begin with :data:`PACKED`.
+    Return *text* in the escaped form, in which each invalid byte is a special character.
 
-    Unlike :func:`as_text`, this never packs them. Versions 1 to 3 of the machines stored all texts
-    like this.
+    Unlike :func:`as_text`, this never returns base64, even if the bytes that *text* stands for
+    begin with :data:`PACKED`. Versions 1 to 3 of the state machine stored all texts in this form.
     """
     return escapes.text_of(bytes_of(text)) if text.startswith(PACKED) else text
 
 
 def from_escaped(escaped: str) -> str:
-    """Invert :func:`as_escaped`: pack the text *escaped* if it begins with :data:`PACKED`."""
+    """Undo :func:`as_escaped`: convert a text to base64 if it begins with :data:`PACKED`."""
     return packed(escapes.bytes_of(escaped)) if escaped.startswith(PACKED) else escaped
 
 
@@ -164,12 +168,20 @@ def text_from(given: str) -> str:
 
 
 def as_given(value: Any) -> Any:
-    """Return *value* with the inverse of :func:`text_from` applied to each string in it."""
+    """
+    Undo :func:`text_from` for each string in *value*.
+
+    In the resulting strings, a byte that is not valid UTF-8 is a lone surrogate (PEP 383).
+    """
     return each_text(_given, value)
 
 
 def each_text(convert: Callable[[str], object], value: Any) -> Any:
-    """Return *value*, a result or a JSON value, with *convert* applied to each string in it."""
+    """
+    Return *value* with *convert* applied to each string in it.
+
+    *value* is either a command's result or a JSON value.
+    """
     match value:
         case str():
             return convert(value)

@@ -45,9 +45,9 @@ def bytes_of(text: str) -> bytes:
     if text.isascii() or BEGINNING not in data:
         return data
     # Replace all escapes without a loop in Python. Decoding as Latin-1 and encoding as UTF-8 turns
-    # each byte from 0x80 on into two: \xc2 or \xc3, and then one that holds the low six bits. In
-    # that form, an escape ends with the same byte as the byte that it stands for. So only the bytes
-    # before that last one must be replaced.
+    # each byte from 0x80 on into two: \xc2 or \xc3, and then one that holds the low six bits. An
+    # escape ends with the same six bits as the original byte that it stands for. So in this doubled
+    # form, the escape's last byte is already right, and only the bytes before it must be replaced.
     twice = data.decode("latin-1").encode()
     twice = twice.replace(b"\xc3\xb4\xc2\x8f\xc2\xbf\xc2", b"\xc3")
     twice = twice.replace(b"\xc3\xb4\xc2\x8f\xc2\xbe\xc2", b"\xc2")
@@ -57,8 +57,8 @@ def bytes_of(text: str) -> bytes:
 def readable(data: bytes) -> str:
     """Decode *data* as ``errors="backslashreplace"`` does, but faster for invalid bytes."""
     # "backslashreplace" is quick only when encoding. So decode invalid bytes to surrogates, encode
-    # those (0xff gives \udcff), and replace "\udc" with "\x". A real "\u" in the data is changed to
-    # "\uu" meanwhile, so that it is not replaced too.
+    # those (0xff gives \udcff), and replace "\udc" with "\x". To protect any literal "\u" in the
+    # data from that replacement, change it to "\uu" first, and change it back at the end.
     text = data.replace(rb"\u", rb"\uu").decode(errors="surrogateescape")
     escaped = text.encode(errors="backslashreplace")
     return escaped.replace(rb"\udc", rb"\x").replace(rb"\uu", rb"\u").decode()

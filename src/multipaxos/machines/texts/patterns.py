@@ -1,4 +1,4 @@
-"""Redis' patterns for keys: ``*``, ``?``, ``[abc]``, ``[^a]``, ``[a-z]``, and a backslash."""
+"""Redis' patterns for keys: ``*``, ``?``, ``[abc]``, ``[^a]``, ``[a-z]``, and backslash escapes."""
 
 import re
 from collections.abc import Callable
@@ -12,7 +12,7 @@ _SIGN = re.compile(r"(\\.?|\[(?:\\.|[^\]\\]++)*+\]|[^\[])|(.+)", re.DOTALL)
 """
 Matches one token of a pattern: an escaped character, a class in brackets, or another character.
 
-The second group matches the rest of a pattern from a bracket that is never closed.
+If a bracket is never closed, the second group matches that bracket and everything after it.
 """
 _LITERAL = re.compile(r"\\?.", re.DOTALL)
 _MEMBER = re.compile(r"\\.|.-[^\\]|.", re.DOTALL)
@@ -40,7 +40,7 @@ def work_to_compile(pattern: str) -> int:
     """
     Estimate the nanoseconds that :func:`matcher` takes to compile *pattern*.
 
-    Classes with ranges beyond ASCII are especially slow.
+    A range in brackets is especially slow to compile if it includes non-ASCII characters.
     """
     classes = 0 if pattern.isascii() else min(pattern.count("["), pattern.count("-"))
     return 20_000 * min(len(pattern), PATTERN_CHARACTERS_MAX) + 4_000_000 * classes
@@ -95,9 +95,10 @@ def _parts(pattern: str) -> list[str]:
 
 def _ranges_of(sign: str) -> tuple[bool, list[list[str]]]:
     """
-    Describe the characters that the token *sign* matches, as a flag and a list of ranges.
+    Return which characters *sign*, one token of a pattern, matches.
 
-    If the flag is true, it matches the characters outside those ranges.
+    The result is a flag and a list of character ranges. If the flag is true, the ranges are
+    negated: the token matches any character outside them.
     """
     if sign == "?":
         return True, []

@@ -6,23 +6,25 @@ from multipaxos.machines.texts import PACKED, is_packed, length_of, packed, valu
 
 VALUE_BYTES_DEFAULT = 2 * 2**20
 """
-The default limit on the size of a value, as JSON, up to version 7 of the state machine.
+The default limit on a value's size in versions 1 to 7 of the state machine, in bytes of JSON.
 
 It must never change, because logged commands that carry no limit of their own are replayed with it.
 """
 VALUE_LIMIT_DEFAULT = 16 * 2**20
 """
-The default limit on the bytes of a value from version 8 on, without JSON's escapes. It is also the
-default in the configuration.
+The default limit on a value's size in version 8 and later of the state machine, in bytes.
+
+Bytes that JSON adds by escaping do not count. The configuration's ``value_bytes_max`` has the same
+default.
 """
 UNPACKED_BYTES_MAX = 64 * 2**20
-"""Up to version 7, no stored text could take more bytes than this as JSON."""
+"""The most bytes that a stored text could take as JSON in versions 1 to 7 of the state machine."""
 LIMIT = f"{PACKED}<"
 """
-The prefix of the word that a server appends to a command to pass on its limit on values.
+The prefix of an extra argument that gives the maximum size of a value.
 
-The server appends the word only if that limit is not the default. The prefix is not valid base64,
-so no argument from a client can be mistaken for this word.
+A server appends that argument to a command if its configured maximum is not the default. The "<"
+makes the argument invalid as base64, so no argument from a client can be mistaken for it.
 """
 COMMAND_BYTES_MAX = 72 * 2**20
 """
@@ -82,8 +84,9 @@ def compact_value_of(data: bytes) -> str:
     """
     Convert *data* like ``value_of``, but use base64 if JSON's escapes would make it too long.
 
-    This affects only texts above UNPACKED_BYTES_MAX, which no earlier release could store. So the
-    same bytes are never stored in two different forms.
+    The two functions differ only for texts that take more than UNPACKED_BYTES_MAX as JSON. No
+    earlier release could store a text that long. So old and new releases never store the same bytes
+    in different forms.
     """
     value = value_of(data)
     if ESCAPE_BYTES_MAX * len(value) < UNPACKED_BYTES_MAX or is_packed(value):
@@ -94,9 +97,10 @@ def compact_value_of(data: bytes) -> str:
 
 def size_of_value(text: str) -> int:
     """
-    Return the size of *text* for the limit on values, up to version 7.
+    Return the size of the value *text*, as versions 1 to 7 of the state machine measure it.
 
-    A packed (base64) text counts as its raw bytes, and any other as its size in JSON.
+    That size is compared with the limit on a value's size. A packed (base64) text counts with the
+    length of its decoded bytes. Any other text counts with its size in JSON.
     """
     return length_of(text) + len('""') if is_packed(text) else bytes_in_message(text)
 
@@ -106,8 +110,8 @@ def fits_message(content: Result, bytes_max: int) -> bool:
     characters = characters_of(content)
     if characters > bytes_max:
         return False
-    # characters_of() counts each item of a list as at least one character. So the first test is a
-    # safe upper bound, which nearly always saves measuring the exact size.
+    # characters_of() counts each item of a list as at least one character, so the product below is
+    # an upper bound on the size. That bound nearly always fits, which saves measuring exactly.
     return ITEM_BYTES_MAX * (characters + 1) <= bytes_max or bytes_of_content(content) <= bytes_max
 
 

@@ -1,1 +1,1 @@
-"""The earlier versions of the built-in machines, and the conversions between them."""
+"""The earlier versions of the built-in state machines, and the conversions between versions."""

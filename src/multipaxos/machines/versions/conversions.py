@@ -1,12 +1,13 @@
 """
-Converts texts between the versions of the built-in machines.
+Converts keys, values and commands between the versions of the built-in state machines.
 
-Up to version 3, all binary data was stored *escaped*. Later versions store binary values *packed*,
-in base64 after a prefix: see :mod:`multipaxos.machines.texts`.
+Up to version 3, all binary data was stored *escaped*, with a special character for each byte that
+is not valid UTF-8. Later versions store binary values *packed*, in base64 after a prefix. See
+:mod:`multipaxos.machines.texts` for both forms.
 
 A cluster switches to a new version with one entry of its log. All clients wait while the state is
 converted, so the conversion changes as few keys as it can. Until the switch, each server converts
-its clients' commands to the old form, and their results back.
+its clients' commands to the old form, and converts the results to the new form.
 """
 
 from collections.abc import Callable
@@ -43,8 +44,8 @@ VISIT_SECONDS = 1e-6
 """The estimated time to check whether one value must be converted to base64."""
 SWITCHED = Failure("REFUSED the chain has just switched to a new version: send this again")
 """
-The result of a command that was converted for version 3, but is applied after the switch to a later
-version, which would misread it.
+The error for a command that arrives too late: a server encoded it for version 3, but the cluster
+has since switched to a version that would misread it.
 """
 
 _NOT_YET = {
@@ -56,10 +57,10 @@ _NOT_YET = {
     for name in VERSIONS[version - 1].commands.keys() - VERSIONS[version - 2].commands.keys()
 }
 """
-The errors for commands that the cluster's version lacks, each with a more helpful replacement.
+Maps the "unknown command" error for each newer command to an error that says how to upgrade.
 
-The error is replaced only on the way to the client, because the replicated result must equal that
-of older servers.
+The error is replaced only on its way to the client. The state machine itself must keep returning
+the original error, so that old and new servers compute the same result.
 """
 
 # ------------------------------------------------------------------------------ before the switch
@@ -88,10 +89,11 @@ def asked_of(machine: StateMachine, command: Command) -> Command:
 
 def told_by(machine: StateMachine, told: T) -> T:
     """
-    Convert *told*, which comes from *machine*, to the form that the newest version uses.
+    Convert an output of *machine* to the form that the newest version uses.
 
-    *told* may be a result, the changes for watching clients, or commands. If it has an error for a
-    command that *machine* is too old to know, an explanation is added.
+    The output, *told*, may be a result, a tuple of commands, or the changes to report to clients
+    that watch keys. If it contains an "unknown command" error because *machine* is too old, that
+    error is replaced by one that says how to upgrade.
     """
     if not is_earlier(machine):
         return told
@@ -100,21 +102,22 @@ def told_by(machine: StateMachine, told: T) -> T:
 
 
 def is_too_late(machine: StateMachine, command: Command) -> bool:
-    """Tell whether *command* was converted for version 3, and *machine* would misread it."""
+    """Tell whether *command* is in the encoding of version 3, and *machine* would misread it."""
     if not machine.is_built_in or machine.version <= FOURTH_VERSION:
         return False
     keys = machine.keys_of_all([command]) or ()
     if knows_databases(machine) and any(word.startswith(TAG) for word in (*command, *keys)):
-        return False  # A command for version 3 never names a database.
+        return False  # It names a database, so it cannot have been encoded for version 3.
     words = without_limits(command)
     return any(map(_is_escaped, keys)) or any(_is_escaped(word, value_of) for word in words)
 
 
 def _is_escaped(text: str, form: Callable[[bytes], str] = text_of) -> bool:
     """
-    Tell whether *text* has the prefix of a packed text, but is really an old escaped one.
+    Tell whether *text* only looks packed (base64), and is really in the old, escaped form.
 
-    That is so if decoding it and encoding it again with *form* gives another text.
+    Such a text begins with the prefix PACKED by chance. To detect it, convert it to bytes, and back
+    to text with the function *form*. A text that is really packed comes back unchanged.
     """
     return text.startswith(PACKED) and form(bytes_of(text)) != text
 
@@ -141,8 +144,8 @@ def converted(entries: Entries, *, old: int, new: int) -> Entries:
     if old < FOURTH_VERSION == new:
         return _with_values(entries, {key: _packed(text) for key, text in _binary_in(entries)})
     if old < FOURTH_VERSION < new:
-        # Only values that happen to begin with the prefix of packed texts must be converted now.
-        # Other binary values stay escaped until they are written again.
+        # Convert only the values that happen to begin with PACKED, the prefix that marks base64.
+        # Other binary values keep their old form until they are written again.
         values = {
             key: from_escaped(text)
             for key, entry in entries.items()
@@ -150,14 +153,14 @@ def converted(entries: Entries, *, old: int, new: int) -> Entries:
         }
         return _with_packed_keys(_with_values(entries, values), _marked_keys(entries))
     if old == FOURTH_VERSION < new:
-        # Convert the escaped keys that happen to begin with the prefix of packed texts. The switch
-        # to version 4 missed them, so clients have been unable to reach them since then.
+        # Convert the old keys that happen to begin with PACKED, the prefix that marks base64. The
+        # switch to version 4 missed them, so clients have been unable to reach them since then.
         return _with_packed_keys(entries, [*filter(_is_escaped, _marked_keys(entries))])
     return entries
 
 
 def needs_no_conversion(machine: StateMachine, sized: SizedState) -> bool:
-    """Tell whether the state in *sized* can pass from *machine* to a later version unchanged."""
+    """Tell whether *machine* can be upgraded without converting its state, which is in *sized*."""
     is_packing = machine.is_built_in and machine.version >= FOURTH_VERSION
     return is_packing and not any(map(_is_escaped, sized.notable))
 
@@ -170,7 +173,8 @@ def cost_of_packing(entries: Entries) -> tuple[float, int]:
         escaped = data.count(escapes.BEGINNING)
         if escaped or "\0" in text:
             characters += len(text)
-            # An escaped byte takes four bytes, while base64 takes four bytes for every three.
+            # In the old form, each invalid byte is stored as a character of four bytes. Base64
+            # stores every three bytes as four.
             growth += len(PACKED) + (len(data) - 3 * escaped + 2) // 3 * 4 - len(data)
     return characters * PACKING_SECONDS, growth
 
@@ -202,11 +206,12 @@ def _marked_keys(entries: Entries) -> list[str]:
 
 def _with_packed_keys(entries: Entries, escaped: list[str]) -> Entries:
     """
-    Rename the keys in *escaped* to their packed form.
+    Rename each key in the list *escaped* to its packed (base64) form.
 
-    If another key's entry refers to a renamed key, in order to expire with it, that reference is
-    updated too. If a key with the new name exists already, that key stays, and the escaped key is
-    dropped.
+    A key can be set to expire together with another key, and its entry then names that other key.
+    Such references to a renamed key are updated too.
+
+    If a key with the new name exists already, it is kept, and the key with the old name is dropped.
     """
     if not escaped:
         return entries

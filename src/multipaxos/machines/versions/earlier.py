@@ -1,9 +1,10 @@
 """
-The versions of the built-in machines, each defined by how it differs from the next one.
+The versions of the built-in state machines, each defined by how it differs from the next version.
 
-A cluster runs an earlier version until all its servers are upgraded, and old entries of the log are
-replayed with the version that first applied them. Both must lead to exactly the state that the old
-release reached. So if you change a command, keep its old declaration here.
+A cluster runs an earlier version until all its servers are upgraded. Old entries of the log are
+also replayed with the version that first applied them. In both cases, this code must produce
+exactly the same state as the old release did. So if you change a command, keep its old declaration
+here.
 """
 
 from collections.abc import Iterator
@@ -108,8 +109,8 @@ _IN_SEVENTH = f"""{_IN_SIXTH} RENAMENX MOVE MPTTL MFILL SPUBLISH XADD XTRIM XDEL
 
 SEVENTH = _before(_IN_SEVENTH, BY_UNICODE)
 for _name in ("XREADGROUP", "XTRIM"):
-    # In version 7, the required clause of these commands had to come before their options. Removing
-    # the angle brackets from the usage line restores that rule.
+    # In a usage line, angle brackets let a required clause stand anywhere among the options. In
+    # version 7, the clause had to come before the options, so remove the brackets.
     _usage = SEVENTH[_name].usage.replace("<", "").replace(">", "")
     SEVENTH[_name] = replace(SEVENTH[_name], usage=_usage)
 
@@ -147,9 +148,9 @@ FOURTH = _before(_IN_FOURTH, BY_CHARACTER)
 
 def without_limits(command: Command) -> Command:
     """
-    Return *command* without the appended word that gives a server's limit on values.
+    Return *command* without the size limit for values that a server may have appended to it.
 
-    In a pipeline, remove that word from each command.
+    If *command* is a pipeline, remove the limit from each command in it.
     """
     if command[0] in pipelines.NAMES and any(map(str.startswith, command, repeat(LIMIT))):
         return pipelines.each_in(command, lambda one: without_limit(one)[0])
@@ -169,9 +170,10 @@ for _name in ("EXPIREAT", "PEXPIREAT"):
 
 def _now_in_range(word: str) -> Span:
     """
-    Parse the time of day in milliseconds, but check its range as if it were seconds.
+    Parse *word* as the current Unix time in milliseconds.
 
-    That is what EXPIRETIME did up to version 3.
+    The number must be small enough to be valid as a count of seconds too, because EXPIRETIME
+    checked it that way up to version 3.
     """
     return Span(Time(1000 * MILLISECOND).span(word, "EXPIRETIME", None).microseconds // MILLISECOND)
 
@@ -199,7 +201,11 @@ def _any_key(keys: Keyspace, draw: int = 0) -> Steps[Result]:
 
 @THIRD.writes("TIE key anchorkey value")
 def _tie(keys: Keyspace, key: str, anchor: str, value: str) -> Result:
-    """Run TIE (make *key* expire with *anchor*) as version 3 did, even if *anchor* has expired."""
+    """
+    Run TIE, which makes *key* expire together with the key *anchor*, as version 3 did.
+
+    That version accepted an *anchor* that had already expired.
+    """
     if key == anchor or expiry_of(keys.entry(anchor))[:1] in ((), (TIED,)):
         return 0
     if keys.holds(key, value):
@@ -209,10 +215,10 @@ def _tie(keys: Keyspace, key: str, anchor: str, value: str) -> Result:
 
 def _clear(spared: Spared, keys: Keyspace, mode: str = "SYNC") -> Result:
     """
-    Run FLUSHDB as versions 2 and 3 did, keeping the keys that *spared* returns.
+    Run FLUSHDB as versions 2 and 3 did, keeping the keys that the function *spared* returns.
 
-    Those versions checked the option only when the command ran, so a wrong option does not abort a
-    whole transaction.
+    Those versions checked *mode* when the command ran, not when it was queued. So it is checked
+    here, where an invalid *mode* fails only this command and does not abort a whole transaction.
     """
     if mode.upper() not in ("ASYNC", "SYNC"):
         raise FailedError(SYNTAX)
@@ -268,9 +274,9 @@ SECOND.writes(*_FLUSHING)(partial(_clear, lambda *_: ()))
 
 def with_durations(command: Command) -> Command:
     """
-    Return *command* with a duration in place of an absolute time, which version 2 lacks.
+    Replace an absolute expiry time in *command* by a duration, and return the new command.
 
-    In a pipeline, convert each command.
+    Version 2 understands only durations. If *command* is a pipeline, convert each command in it.
 
     >>> with_durations(("SET", "key", "value", "EXAT", "9", "NOW", "7000"))
     ('SET', 'key', 'value', 'PX', '2000')
@@ -298,17 +304,17 @@ FIRST["SET"] = replace(FIRST["SET"], usage="SET key value [NX | XX] [GET]")
 
 
 def bounds_in(command: Command) -> set[str]:
-    """Return the limits on values that a server has appended to each APPEND in *command*."""
+    """Return the size limits that the APPENDs in *command* carry as an extra argument."""
     each = pipelines.commands_of(command)
     return {bound for one in each if one[0] == "APPEND" for bound in one[3:]}
 
 
 def without_bounds(command: Command) -> Command:
     """
-    Return *command* without the limit on values that a server appends to APPEND.
+    Return *command* without the size limit that a server adds to APPEND as an extra argument.
 
-    In a pipeline, convert each command. Servers of the first release would refuse the longer form
-    while newer ones applied it.
+    Servers of the first release would refuse an APPEND with that argument, while newer servers
+    would apply it. If *command* is a pipeline, convert each command in it.
     """
     if command[0] in (pipelines.PIPELINE, pipelines.READS):
         return pipelines.each_in(command, without_bounds)
@@ -322,12 +328,16 @@ _AS_PACKED = {
     "pattern": short("pattern", PATTERN_CHARACTERS_MAX),
 }
 """
-The converters of versions 1 to 4, which applied the limits on length to the base64 form of a binary
-key or pattern.
+The functions with which versions 1 to 4 check the length of a key or pattern.
+
+If the key or pattern is in base64, they measure it without decoding it first.
 """
 for _table in (FIRST, SECOND, THIRD, FOURTH):
     _table |= {name: replace(one, kinds=_AS_PACKED | {**one.kinds}) for name, one in _table.items()}
 
 OF_SUBCLASSES = THIRD | SECOND
-"""The commands that a user's subclass of a built-in machine inherits, as in the third release."""
+"""
+The commands for a user's subclass of a built-in state machine. They behave as they did in this
+package's third release.
+"""
 NEWEST_VERSION = len(VERSIONS)

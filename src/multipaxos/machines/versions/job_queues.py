@@ -1,13 +1,15 @@
 """
-Recognizes the requests that workers of common job queues send for a task that is already queued.
+Recognizes the requests with which workers of common job queues handle an already queued task.
 
-Such requests may exceed the quota, so that workers can drain a full queue; the extra space is
-called the *reserve*. But a retry uses the same Redis command as a new task, and a heartbeat uses
-the same command as a cached value. Only the names of keys and the fields of messages tell them
-apart.
+Such requests may exceed the quota (the limit on the size of the data), so that workers can drain a
+full queue. The extra space that they may use is called the *reserve*.
 
-Replicated logs from version 7 of the state machine are replayed with these patterns, so they must
-never change. Add new ones in :mod:`multipaxos.runtime.node.reserve`.
+The Redis command alone does not identify these requests: a retry uses the same command as a new
+task, and a heartbeat uses the same command as a cached value. So this module looks at the names of
+keys and at the fields of messages.
+
+Replicated logs from version 7 of the state machine are replayed with the patterns below, so the
+patterns must never change. Add new ones in :mod:`multipaxos.runtime.node.reserve`.
 """
 
 import re
@@ -20,12 +22,17 @@ from multipaxos.machines.texts import PACKED, as_escaped, spelled
 
 
 class Stage(IntEnum):
-    """What a request does for a task. The value says how many eighths of the reserve it may use."""
+    """
+    What a request does for a task.
+
+    Each member's value says how much of the reserve (the space beyond the quota) such a request may
+    use, in eighths.
+    """
 
     NEW = 0
     """It adds a new task, or is not recognized."""
     SENT_BY_TASK = 4
-    """It adds a task, but on behalf of a running task, or perhaps of a scheduler."""
+    """It adds a task, and the sender is either a running task or possibly a scheduler."""
     RESULT = 7
     """It stores the result of a task."""
     UNDER_WAY = 8
@@ -34,17 +41,18 @@ class Stage(IntEnum):
 
 DELAYED_SECONDS = 0.2
 """
-The age from which a pushed message is taken to come from a scheduler, and not to be a new task.
+A threshold on the age of a message, in seconds. If a message is at least this old when it is pushed
+to a queue, it counts as a delayed task that a scheduler has released, not as a new task.
 """
 
 _OWN_KEY = re.compile(
     r"^(rq|arq|saq|bull|dramatiq):"
-    # The bookkeeping keys of these libraries, under another prefix.
+    # Bookkeeping keys are also recognized by their endings, in case the user changed the prefix.
     r"|:(stalled|stalled-check|__heartbeats__|health-check)$"
     r"|^autoclaim:"  # taskiq's lock.
     r"|_kombu\.binding|unacked|\.celery\.pidbox$"
     r"|^stat:processed$|^processes$"  # Sidekiq's heartbeat.
-    r"|^huey\.schedule\."  # Only a worker adds to huey's schedule.
+    r"|^huey\.schedule\."  # huey's schedule: only workers add to it, so it gets no new tasks.
 )
 _RESULT_KEY = re.compile(r"celery-task(set)?-meta-|^huey\.(r|results)\.")
 _CELERY_REPLY = re.compile(r'"headers": {}, "properties": {"correlation_id": "[^"]*", "delivery_')
@@ -87,8 +95,8 @@ def stage_of(
     *keys* are the keys that it names, and *created* are those of them that it has created.
     """
     stages = {*_stages_of_messages(commands)}
-    # BullMQ increments a key that ends with ":id" for each job that it adds. That marks a new job,
-    # except for the next run of a repeated job, which a worker adds.
+    # BullMQ increments a key that ends with ":id" whenever it adds a job, so such a key indicates a
+    # new job. The exception is a repeating job: a worker adds its next run, which is not new.
     endings = {key.rpartition(":")[-1] for key in keys if ":" in key}
     if any(map(_JOB_KEY.search, created)) or ("id" in endings and "repeat" not in endings):
         stages.add(Stage.NEW)
@@ -98,7 +106,7 @@ def stage_of(
         stages.add(Stage.RESULT)
     if has_active_job or all(command[0] in _TAKING for command in commands):
         stages.add(Stage.UNDER_WAY)
-    # Users often change BullMQ's prefix, so it is also recognized by the endings of its keys.
+    # Users often change BullMQ's key prefix, so also look for BullMQ's typical key endings.
     if any(map(_OWN_KEY.search, interruptible(keys))) or {"active", "events"} <= endings:
         stages.add(Stage.UNDER_WAY)
     return min(stages, default=Stage.NEW)
@@ -152,8 +160,8 @@ def _of_celery(message: str) -> Stage:
 
 def _of_huey(message: str) -> Stage:
     # A task with a due time may be pushed by huey's scheduler or by a producer. Telling them apart
-    # would need the time of day, which is not known here. So both get SENT_BY_TASK, which allows
-    # half of the reserve.
+    # would need the time of day, which is not known here. So both get SENT_BY_TASK, as a
+    # compromise: they may exceed the quota by half as much as a worker may.
     has_time = _HUEY_WITH_TIME.search(spelled(message[: len(PACKED) + 512]))
     return Stage.SENT_BY_TASK if has_time else Stage.NEW
 

@@ -1,12 +1,12 @@
 """
-How version 7 of the state machine decides by how much a request may exceed the quota.
+How version 7 of the state machine decides by how much a request may exceed the storage quota.
 
 The space beyond the quota is called the *reserve*, and lets workers drain a full job queue. Logs of
 version 7 are replayed with this code, so its behaviour must never change.
 
 From version 8 on, a request itself states how far it may exceed the quota. The server that receives
-it works that out in :mod:`multipaxos.runtime.node.reserve`, which also uses :func:`stage_in` and
-:func:`movement_in`.
+the request computes that amount in :mod:`multipaxos.runtime.node.reserve`, which also uses
+:func:`stage_in` and :func:`movement_in`.
 """
 
 from collections import Counter
@@ -24,10 +24,10 @@ from multipaxos.machines.versions.job_queues import Stage, is_of_active_job, sta
 _RESERVE_MIB_MIN = 64
 _PARTS = 8
 """
-The divisor that gives the reserve for unrecognized job queues: their reserve is quota / _PARTS.
+A job queue of an unrecognized library may exceed the quota by at most the quota divided by this.
 
-A request gets all of that reserve if it clearly passes a task on (``Movement.PASSES_ON``), and half
-of it if its purpose is unclear.
+A request may use all of that extra space if it clearly moves a task along (``Movement.PASSES_ON``),
+and half of it if the request's purpose is unclear.
 """
 
 
@@ -63,7 +63,11 @@ def reserve_for(
 def stage_in(
     before: State, after: Selection, commands: Sequence[Command], keys: Sequence[str]
 ) -> Stage:
-    """Return what *commands*, which name *keys*, have done for a task of a known job queue."""
+    """
+    Classify a request by what it does in a known job queue, such as adding or retrying a task.
+
+    *commands* are the request's commands, and *keys* are the keys that they name.
+    """
     named, created, has_active_job = [], [], False
     for key in after.visiting(keys):
         named.append(key)
@@ -92,7 +96,8 @@ def movement_in(before: State, after: Selection, keys: Iterable[str]) -> Movemen
         old_kind, had, had_counters = _elements_in(entries.get, old, time)
         kind, has, counters = _elements_in(after.entry, new, time)
         if kind == STREAM and counters == had_counters:
-            # The stream's counters are the same, so only its consumer groups can have changed.
+            # The stream's counters are the same, so any change must be in its consumer groups. Such
+            # a change counts as a record of a worker's progress, such as taking a task.
             is_record |= text_at(time, new) != text_at(time, old)
         string_growth += _size_if_lasting_string(key, new) - _size_if_lasting_string(key, old)
         if old_kind == STREAM:
@@ -109,8 +114,8 @@ def movement_in(before: State, after: Selection, keys: Iterable[str]) -> Movemen
     is_indexed = added["zset"] > 0 and added["hash"] + added["set"] > 0
     new_tasks = lasting["list"] + (0 if is_indexed else lasting["zset"]) - removed
     has_new_data = string_growth > 0 or has_new_object or lasting[STREAM] > trimmed
-    # New data is allowed if an element was removed too: a worker that takes a task may log that in
-    # a stream.
+    # New data alone does not count as ADDS if the request has also removed an element. The reason
+    # is that a worker may take a task and log that in a stream, in the same request.
     if new_tasks > 0 or (not removed and has_new_data):
         return Movement.ADDS
     return Movement.PASSES_ON if removed or trimmed or is_record or is_indexed else Movement.OTHER
@@ -119,7 +124,11 @@ def movement_in(before: State, after: Selection, keys: Iterable[str]) -> Movemen
 def _elements_in(
     find: Callable[[str], Entry], entry: Entry, time: int
 ) -> tuple[str | None, int, list[str]]:
-    """Return the type of the collection in *entry*, its length, and its counters if a stream."""
+    """
+    Return the type, the length and the counters of the collection in *entry*.
+
+    Only a stream has counters. For any other type, the list of counters is empty.
+    """
     head = head_in(entry, time)
     if head and head.kind == STREAM:
         counters = stream_counters(find, text_at(time, entry) or "")

@@ -1,8 +1,9 @@
 """
 The wire format: messages in JSON that a person can read in a packet capture.
 
-A message is one flat JSON object in UTF-8: a UDP datagram, or, if it is too long for one, a frame
-in a TCP stream. Its ``type`` tells which message it is. Here is an example, broken into lines::
+A message is one flat JSON object in UTF-8. It is sent as a UDP datagram or, if it is too long for
+that, as a frame in a TCP stream. Its ``type`` tells which message it is. Here is an example, broken
+into lines::
 
     {
         "type": "accept",
@@ -18,12 +19,13 @@ in a TCP stream. Its ``type`` tells which message it is. Here is an example, bro
         },
     }
 
-``chain`` is the id of the replicated log, and ``link`` is the number of one of its entries, which
-are called links. The *envelope* is what all messages have in common: the cluster, chain, link,
-sender and receiver. The module ``wire`` defines the fields of links and envelopes, with their
-character sets and ranges; ``derived`` takes the fields of messages from their dataclasses. A
-proposal is ``[number, uid]``. A value may be any text without lone surrogates, which UTF-8 cannot
-encode.
+``chain`` is the id of the replicated log. The entries of that log are called *links*, and ``link``
+is the number of one entry. All messages have the fields ``cluster``, ``chain``, ``link``, ``from``
+and ``to``, which make up the *envelope*. A proposal's id is written as ``[number, server name]``.
+A client's data may be any text without lone surrogates, which UTF-8 cannot encode.
+
+The module ``wire`` defines the fields of links and envelopes, with their character sets and ranges.
+The module ``derived`` takes each message's other fields from its dataclass.
 
 Encoding and decoding round-trip exactly. Decoding raises :class:`MalformedDatagramError` for any
 invalid input, and encoding raises it for anything that decoding would refuse. All storage formats
@@ -93,12 +95,12 @@ def decode_snapshot(text: bytes) -> Snapshot:
 
 
 def encode_votes(state: DurableState) -> bytes:
-    """Return *state* without its snapshot as JSON."""
+    """Return the server's own Paxos state as JSON: all of *state* except its snapshot."""
     return encode(parts.votes_to_wire(state), _votes)
 
 
 def decode_votes(text: bytes, snapshot: Snapshot) -> DurableState:
-    """Return the state that :func:`encode_votes` wrote, with its *snapshot*."""
+    """Decode the output of :func:`encode_votes`, and add *snapshot* to make a complete state."""
     return parts.state_from_wire(decode(text, _votes), snapshot)
 
 
@@ -122,7 +124,7 @@ def value_bytes(value: str) -> int:
 
 
 def encode_envelope(envelope: Envelope) -> bytes:
-    """Return *envelope* as JSON; MalformedDatagramError if no server would read it."""
+    """Return *envelope* as JSON; raise MalformedDatagramError if the JSON cannot be decoded."""
     text = envelopes.Encoder().encode(envelope)
     envelopes.decode_envelope(text, (type(envelope.message),))
     return text
@@ -130,7 +132,7 @@ def encode_envelope(envelope: Envelope) -> bytes:
 
 def decode_envelope(datagram: bytes = b"", *, text: bytes | None = None) -> Envelope:
     """
-    Return the envelope in *datagram*; MalformedDatagramError for anything else.
+    Decode the envelope in *datagram*; raise MalformedDatagramError if it is invalid.
 
     *text* is another name for *datagram*, kept for callers that were written for release 0.2.0.
     """

@@ -1,11 +1,14 @@
 """
 Derives the wire format of a message from its dataclass.
 
-``FetchPart(at=9, number=1)`` becomes ``{"type":"fetch_part",…,"at":9,"number":1}``. A field at its
-default is left out. Every message also has the fields of its *envelope*, such as the sender and the
-receiver. If a message's own field has the same name as one of those, it gets an underscore:
-``"link_"``. The messages of the first release keep the names and limits that their fields had then.
-A *link* is an entry of the replicated log.
+``FetchPart(at=9, number=1)`` becomes ``{"type":"fetch_part",…,"at":9,"number":1}``. A field is left
+out if it has its default value.
+
+Every message also has the fields of its *envelope*, such as the sender, the receiver and ``link``
+(the number of an entry of the replicated log). If a message's own field has the name of an envelope
+field, an underscore is appended to the message's field, as in ``"link_"``.
+
+Messages that existed in the first release keep that release's field names and limits.
 """
 
 from collections.abc import Callable, Mapping
@@ -51,12 +54,12 @@ class Format:
     """The wire format of one *kind* of message, with the functions that convert its fields."""
 
     def __init__(self, kind: type[ChainMessage]) -> None:
-        """Derive the format of *kind*, whose fields must have allowed types."""
+        """Derive the format of *kind*. Its fields must have types that ``chain.fields`` allows."""
         self.kind = kind
         self.names = [field.name for field in fields(kind)]
         """The names of the message's fields in its dataclass."""
-        # The names of the same fields in the msgspec structure. The prefix keeps them apart from
-        # the envelope's fields.
+        # The names that the message's fields have in the msgspec structure. The prefix keeps them
+        # apart from the envelope's fields.
         self.attributes = [f"own_{name}" for name in self.names]
         self.to_wire, self.from_wire, described = [], [], []
         for field, attribute in zip(fields(kind), self.attributes, strict=True):
@@ -156,8 +159,8 @@ _FORMS: Mapping[Any, _Form] = {
         lambda decided: (decided.number, parts.link_to_raw(decided.link)),
         lambda pair: links.DecidedLink(number=pair[0], link=parts.link_from_raw(pair[1])),
     ),
-    # A link is passed as raw JSON, so it is encoded only once however many servers it goes to.
-    # msgspec allows no Raw in a union, so an optional link needs its own form.
+    # A Link (a log entry) is embedded as raw JSON, so one encoding serves all its receivers.
+    # msgspec does not allow Raw in a union, so ``Link | None`` needs its own entry in this table.
     links.Link: _Form(Raw, parts.link_to_raw, parts.link_from_raw),
     links.Link | None: _Form(Raw, parts.link_or_none_to_raw, parts.link_or_none_from_raw),
 }
@@ -196,4 +199,8 @@ _OLDEST: Mapping[type, Mapping[str, tuple[str, _Form]]] = {
         "stamps": ("stamps", _Form(tuple[wire.SaveCount, ...])),
     },
 }
-"""The fields of the first release's messages, whose names and forms on the wire are fixed."""
+"""
+The wire name and wire form of each field, for the messages that existed in the first release.
+
+They are listed here, not derived from the dataclasses, because they must never change.
+"""

@@ -43,7 +43,8 @@ _RESHAPED = frozenset({derived.Answered, WhereAreYou, IAmAt, Promise})
 
 @cache
 def _built_in() -> frozenset[type]:
-    # Imported late, because commands that only check values should not load all strategies.
+    # This import loads all strategies. It is done late, so that command-line tools that use this
+    # package only to validate their input need not load them.
     from multipaxos.composition import MESSAGES  # noqa: PLC0415
 
     notices = {LongMessageComing, Subscribers}
@@ -52,13 +53,13 @@ def _built_in() -> frozenset[type]:
 
 @cache
 def _plain_formats() -> dict[type, derived.Format]:
-    """Return the formats of the built-in messages that skip _as_sent() and _as_meant()."""
+    """Return the formats of the built-in messages whose fields need no rearranging or checking."""
     return {kind: derived.format_of(kind) for kind in _built_in() - _RESHAPED}
 
 
 @lru_cache
 def _decoder(own: tuple[type, ...]) -> msgspec.json.Decoder[Any]:
-    """Return the decoder for the built-in messages and those of users' strategies (*own*)."""
+    """Return a decoder for the built-in message types plus the user-defined types in *own*."""
     kinds = _built_in().union(own) - {Answered}
     return msgspec.json.Decoder(reduce(or_, (derived.format_of(kind).structure for kind in kinds)))
 
@@ -80,10 +81,10 @@ class Encoder:
 
     def encode(self, envelope: Envelope, *, at_once: bool = False) -> bytes:
         """
-        Return *envelope* as JSON. Raises what :func:`as_json` does.
+        Return *envelope* as JSON. Raises the same exceptions as :func:`as_json`.
 
-        Only log entries, and the messages of users' strategies, are checked here. The receiver
-        checks the rest, and the transports enforce the size limits.
+        This method validates only log entries and user-defined messages. The receiver validates
+        everything else, and the transports enforce the size limits.
         """
         if envelope.message is not self._message:
             self._with_head, self._message = _to_wire(envelope.message), envelope.message
@@ -91,7 +92,7 @@ class Encoder:
 
 
 def _to_wire(message: Any) -> Callable[..., wire.Datagram]:
-    """Return a function that builds the wire structure of *message* from an envelope's fields."""
+    """Return a function that takes an envelope's fields and returns *message* in its wire form."""
     its = _plain_formats().get(type(message))
     if its is None:
         message = _as_sent(message)
@@ -102,9 +103,9 @@ def _to_wire(message: Any) -> Callable[..., wire.Datagram]:
 
 def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
     """
-    Return the envelope in *text*; MalformedDatagramError for anything else.
+    Decode the envelope in *text*; raise MalformedDatagramError if it is invalid.
 
-    *own* are the messages that the user's strategies declare.
+    *own* lists the user-defined message types, which are accepted besides the built-in ones.
     """
     try:
         datagram = decode(text, _decoder(own))
@@ -115,7 +116,7 @@ def decode_envelope(text: bytes, own: tuple[type, ...] = ()) -> Envelope:
     cluster, chain_id, instance, sender, receiver, decided, save_count, *values = astuple(datagram)
     try:
         message = its.kind(**dict(zip(its.names, map(call, its.from_wire, values))))  # noqa: B905
-    except (AssertionError, ValueError) as error:  # The class checks its own fields.
+    except (AssertionError, ValueError) as error:  # The message's constructor rejected a field.
         raise MalformedDatagramError(str(error)) from error
     return Envelope(
         cluster=cluster,
@@ -159,7 +160,11 @@ def _as_sent(message: Any) -> Any:
 
 
 def _as_meant(message: Any) -> Any:
-    """Undo :func:`_as_sent`. For a Promise, only check that its fields are consistent."""
+    """
+    Return a received *message* with the rearrangement of :func:`_as_sent` undone.
+
+    A Promise is never rearranged, so it is only checked for fields that contradict each other.
+    """
     match message:
         case derived.Answered():
             request_id = RequestID(message.client, message.sequence)
@@ -175,10 +180,11 @@ def _as_meant(message: Any) -> Any:
 
 
 # Servers tell each other their release number in the question WhereAreYou and its answer IAmAt. The
-# number cannot have a field of its own, because the first release refuses unknown fields. So it is
-# appended to the asker's random id ("birth"), which both messages carry: after one colon in a
-# question, and after two in an answer. The first release copies the id from the question unchanged,
-# so an answer with one colon only echoes the asker's number.
+# number cannot have a field of its own, because the first release refuses unknown fields. But both
+# messages carry the asker's random id ("birth"), so the number is appended to that id. A question
+# has "id:number", and an answer has "id::number". The separators differ because a server of the
+# first release copies "id:number" unchanged into its answer, and the asker must not mistake that
+# number for the answering server's release.
 
 
 def _with_release(birth: str, release: int, *, is_answer: bool = False) -> str:
@@ -189,7 +195,8 @@ def _without_release(name: str, *, is_answer: bool = False) -> tuple[str, int]:
     """
     Split *name* into the asker's random id and the release number that was appended to it.
 
-    The release is 0 if *name* has none, as in an answer that only echoes our own question.
+    The release is 0 if the sender appended no number. A server of the first release appends none:
+    its answer only repeats the name from the question, including the asker's number.
     """
     birth, colons, release = name.partition("::" if is_answer else ":")
     if colons and birth and release.isdigit() and len(release) < RELEASE_DIGITS_MAX:

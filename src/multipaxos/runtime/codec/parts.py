@@ -4,9 +4,10 @@ Converts links (entries of the replicated log) and durable state to JSON and bac
 The durable state has two parts: the *snapshot* is the replicated data, and the *votes* are the
 server's own Paxos state. An *update* is a client's request inside a link.
 
-Constraints that span fields are checked here, before any dataclass is built: duplicate founding
-servers or client sessions, an acceptance without a value, an acceptance above the promise. The
-dataclasses assert some of these, and external input must never reach an assertion.
+This module also checks the constraints that involve several fields. No founding server or client
+session may be listed twice. An accepted Paxos proposal must have a value, and must not be higher
+than the promised proposal. These checks run before a dataclass is built, because the dataclasses
+assert some of the same constraints, and external input must never fail an assertion.
 """
 
 from collections import Counter, OrderedDict
@@ -48,20 +49,20 @@ T = TypeVar("T")
 
 BATCH_BYTES = 3 * 2**19
 """
-The size of the largest link that is decoded in one go.
+The size in bytes of the largest link that is decoded in one go.
 
-A batch of short requests is never larger than this. So a larger link may hold a long request, and
-is decoded in pieces.
+A link that holds only short requests is never larger than this. A larger link may therefore hold a
+long request, so it is decoded in pieces.
 """
 LINKS_MAX = 8
 """
-The size of the cache of encoded links in MiB, not counting the newest link.
+The approximate capacity, in MiB, of the cache of encoded links. The newest link is not counted.
 
-The cache lets a server encode a link only once, although it saves the link and sends it to several
-peers.
+A server saves each link and also sends it to several peers. The cache lets it encode the link only
+once for all of these uses.
 """
 SHORT_LINKS_MAX = 64
-"""The maximum number of cached links: enough for all that a master proposes at the same time."""
+"""The maximum number of cached links. It covers all links that a master may propose at once."""
 _CACHE_BYTES = LINKS_MAX * 2**20
 _SHORT_BYTES = _CACHE_BYTES // SHORT_LINKS_MAX
 
@@ -77,7 +78,11 @@ _WIRE_KINDS = {kind: wire_kind for wire_kind, kind in _KINDS.items()}
 _links: msgspec.json.Decoder[wire.Link] = msgspec.json.Decoder(wire.Link)
 _long_links: msgspec.json.Decoder[wire.RawLink] = msgspec.json.Decoder(wire.RawLink)
 _long_encoding = Lock()
-"""One thread may save a long link while another sends it. This lock lets only one encode it."""
+"""
+Held while a long link is encoded, so that two threads do not both encode the same link.
+
+That could happen when one thread saves the link while another thread sends it.
+"""
 _newest: OrderedDict[int, tuple[links.Link, bytes]] = OrderedDict()
 """
 The cache of encoded links. The key is ``id(link)``, which is unique while the link is in here.
@@ -148,7 +153,7 @@ def link_or_none_to_raw(link: links.Link | None) -> msgspec.Raw:
 
 
 def link_or_none_from_raw(raw: msgspec.Raw) -> links.Link | None:
-    """Undo :func:`link_or_none_to_raw`."""
+    """Decode the link in *raw*, or return None if *raw* is the JSON null."""
     return None if raw == _NULL else link_from_raw(raw)
 
 
@@ -177,7 +182,7 @@ def link_to_wire(link: links.Link) -> wire.Link:
     """Convert *link* to its wire form, and check it."""
     kind = _WIRE_KINDS.get(type(link))
     if kind is None:
-        # This can happen, because a link is passed as a Paxos value, whose type is Any.
+        # The Paxos library types its values as Any, so a caller may pass an object that is no link.
         raise MalformedDatagramError(f"{type(link).__name__} is not a kind of link")
     if type(link) is links.Updates and links.has_long_request(link):
         checked = convert(replace(link, updates=()), wire.Updates)
@@ -331,7 +336,7 @@ def result_from_wire(result: wire.Result) -> Result:
 
 
 def _state_from_wire(value: Any) -> State:
-    """Convert *value* to a state; raise MalformedDatagramError if it is nested too deeply."""
+    """Make decoded JSON immutable; raise MalformedDatagramError if it is nested too deeply."""
     try:
         return freeze(value)
     except RecursionError as error:
@@ -339,12 +344,12 @@ def _state_from_wire(value: Any) -> State:
 
 
 def proposal_or_none_to_wire(proposal_id: ProposalID) -> wire.Proposal | None:
-    """Return *proposal_id*, which is already a pair, or None for LOWEST."""
+    """Return None if *proposal_id* is LOWEST (no proposal); any other id needs no conversion."""
     return None if proposal_id == LOWEST else proposal_id
 
 
 def proposal_id_from_wire(proposal: wire.Proposal | None) -> ProposalID:
-    """Convert *proposal* from its wire form; None becomes LOWEST."""
+    """Convert *proposal* from its wire form. None becomes LOWEST, the id that means no proposal."""
     return LOWEST if proposal is None else ProposalID(*proposal)
 
 
@@ -352,8 +357,8 @@ def check_acceptance(accepted_id: ProposalID, value: object, promised_id: Propos
     """
     Raise MalformedDatagramError if a Paxos acceptor's fields contradict each other.
 
-    There must be a *value* exactly if a proposal was accepted, and the accepted proposal must not
-    be higher than the promised one.
+    *value* must be set if a proposal was accepted, and None otherwise. The accepted proposal must
+    not be higher than the promised one.
     """
     if (accepted_id == LOWEST) != (value is None):
         raise MalformedDatagramError("an acceptance needs both a proposal and a value, or neither")

@@ -4,7 +4,7 @@ Encodes and decodes JSON of any length, without keeping other threads from runni
 msgspec holds the interpreter's lock (the GIL) until it has finished, so a long conversion would
 block the server even if it ran in another thread. A long list of words (a command's name and
 arguments) is therefore converted in pieces, and the pieces are put together by ``bytes.join``,
-which releases that lock. The text is the same either way.
+which releases that lock. The resulting text is the same as if it had been encoded in one go.
 """
 
 import re
@@ -25,7 +25,11 @@ T = TypeVar("T")
 REASON_LENGTH_MAX = 200
 
 _GAP = b"\0"
-"""A placeholder for a long part while the rest is encoded. No JSON text has this byte."""
+"""
+Marks the place in the encoded JSON where a long value, encoded separately, is to be inserted.
+
+Valid JSON never contains this byte.
+"""
 _BETWEEN_WORDS = re.compile(b'",(?=")')
 _words: msgspec.json.Decoder[tuple[str, ...]] = msgspec.json.Decoder(
     Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
@@ -37,7 +41,8 @@ class MalformedDatagramError(Exception):
     """
     The bytes are not a valid datagram, or a message cannot be encoded as one.
 
-    Decoding raises no other exception. The message is always one short line of printable ASCII.
+    Invalid input never causes any other exception. The error's text is always one short line of
+    printable ASCII.
     """
 
     def __init__(self, reason: str) -> None:
@@ -46,7 +51,7 @@ class MalformedDatagramError(Exception):
 
 
 class TakesLongError(Exception):
-    """A value contains a :func:`long_part`, so encoding it would block the event loop."""
+    """A value cannot be encoded quickly, because it contains a :func:`long_part` placeholder."""
 
 
 class _LongPart:
@@ -59,9 +64,10 @@ class _LongPart:
 
 def long_part(pieces: Callable[[], Iterable[bytes]]) -> msgspec.Raw:
     """
-    Return a placeholder to put into a value in place of a long part.
+    Return a placeholder for data that is too long to be encoded in one go.
 
-    :func:`as_json` calls *pieces* to get the JSON text of that part.
+    Put the placeholder into a structure where the data belongs. When :func:`as_json` encodes that
+    structure, it calls *pieces* to get the data's JSON text.
     """
     return cast("msgspec.Raw", _LongPart(pieces))
 
@@ -90,9 +96,10 @@ def encode(structure: msgspec.Struct, decoder: msgspec.json.Decoder[T]) -> bytes
 
 def as_json(value: object, *, at_once: bool = False) -> bytes:
     """
-    Return *value* as JSON, unchecked; MalformedDatagramError if it cannot be encoded.
+    Return *value* as JSON without validating it; raise MalformedDatagramError if encoding fails.
 
-    With *at_once*, a value that has a long part raises TakesLongError instead.
+    A value that contains a :func:`long_part` placeholder is slow to encode. If *at_once* is true,
+    such a value is not encoded, and TakesLongError is raised.
     """
     # Supply the buffer ourselves. If msgspec allocates it and memory runs out, the process crashes.
     buffer = bytearray()
@@ -125,7 +132,7 @@ def _around_long_parts(value: object) -> Iterator[bytes]:
 
 
 def encode_words(words: Sequence[str]) -> Iterator[bytes]:
-    """Yield the JSON list of one or more *words* in pieces."""
+    """Encode *words*, which must not be empty, as a JSON list; yield the text piece by piece."""
     for place, some in enumerate(pieces_of(words)):
         yield b"," if place else b"["
         yield as_json(some)[1:-1]
@@ -136,10 +143,10 @@ def encode_words(words: Sequence[str]) -> Iterator[bytes]:
 
 
 def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
-    """Return the structure in *text*; MalformedDatagramError for anything else."""
+    """Decode *text* with *decoder*; raise MalformedDatagramError if the text is invalid."""
     global _unchecked_bytes  # noqa: PLW0603 - memory belongs to the process
     _unchecked_bytes += len(text)
-    # Check the free memory once for many short texts, not for each.
+    # To save time, check for free memory only after every MEASURE_BYTES of input, not on each call.
     if _unchecked_bytes >= MEASURE_BYTES:
         _unchecked_bytes = 0
         check_memory_to_decode(text)
@@ -150,7 +157,7 @@ def decode(text: bytes, decoder: msgspec.json.Decoder[T]) -> T:
 
 
 def convert(value: object, kind: type[T] | UnionType) -> T:
-    """Convert *value* to *kind*, which has the same fields; MalformedDatagramError if invalid."""
+    """Convert *value* field by field to the type *kind*, or raise MalformedDatagramError."""
     try:
         return msgspec.convert(value, kind, from_attributes=True)
     except msgspec.ValidationError as error:
@@ -166,7 +173,7 @@ def copy_of(text: msgspec.Raw) -> bytes:
 
 
 def decode_words(text: msgspec.Raw) -> tuple[str, ...]:
-    """Return the one or more words in the JSON list *text*, or raise MalformedDatagramError."""
+    """Decode *text* as a non-empty JSON list of strings, or raise MalformedDatagramError."""
     if len(text) <= PIECE_CHARACTERS:
         return decode(bytes(text), _words)
     return tuple(chain.from_iterable(_decode_pieces(memoryview(text))))
@@ -174,11 +181,12 @@ def decode_words(text: msgspec.Raw) -> tuple[str, ...]:
 
 def _decode_pieces(text: memoryview) -> Iterator[tuple[str, ...]]:
     """
-    Yield the strings of the JSON list *text* in batches, cutting it at commas between quotes.
+    Yield the strings of the JSON list *text* in batches.
 
-    A comma between quotes usually separates two strings, but it may also be inside a string, as its
-    last character. A cut there gives a piece that does not parse, so the next comma is tried. If
-    that fails too, the rest is read in one piece.
+    The text is cut where the three characters ``","`` appear. They usually separate two strings,
+    but they may also be the end of a string whose last character is a comma. In that case the piece
+    does not parse, so the cut is moved to the next comma. If that piece does not parse either, the
+    rest of the text is decoded in one go.
     """
     opening = b""
     while cut := _BETWEEN_WORDS.search(text, PIECE_CHARACTERS):

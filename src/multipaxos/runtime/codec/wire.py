@@ -46,13 +46,14 @@ Lease: TypeAlias = Annotated[float, Meta(gt=0, le=LEASE_SECONDS_MAX)]
 Proposal: TypeAlias = tuple[Number, Uid]
 """A Paxos proposal's id, as in ``[2,"A"]``: its number and the server that made it."""
 Founders: TypeAlias = Annotated[tuple[tuple[Uid, Name], ...], Meta(max_length=SERVERS_MAX)]
-"""``[["A","4f1c"],["B","a200"]]``: each founder with its birth."""
+"""Each founder's name and birth (random id), as in ``[["A","4f1c"],["B","a200"]]``."""
 Voters: TypeAlias = Annotated[tuple[Uid, ...], Meta(max_length=SERVERS_MAX)]
 
 SaveCount: TypeAlias = tuple[Name, Name, Integer]
 """
-How often a server has saved its state, as in ``["4f1c","a3e0",812]``: the state's id, the id of the
-server's process, and the number of saves.
+How many times a server has saved its state, as in ``["4f1c","a3e0",812]``.
+
+The three items are an id of the saved state, an id of the server's process, and the count.
 """
 
 Result: TypeAlias = Any
@@ -63,15 +64,18 @@ Any JSON is accepted here; ``parts.result_from_wire`` validates it.
 """
 SessionRow: TypeAlias = tuple[Client, Integer, Integer, Result]
 """
-A client's session, as in ``["client",7,12,true]``: the client's id, and the sequence number, link
-and result of its newest request.
+A client's session, which records its newest request, as in ``["client",7,12,true]``.
+
+The four items are the client's id, the request's sequence number, the number of the log entry that
+holds the request, and the request's result.
 """
 ProxyRow: TypeAlias = tuple[Client, Integer, Integer, Result, Integer, Integer]
 """
-The session of a proxy, in six fields.
+The session of a client that is a proxy. It records the proxy's newest request, in six items.
 
-The first four are those of a SessionRow. The fifth is the time of the newest request, in
-microseconds by the cluster's shared clock. The sixth is the size of that request's result.
+The first four are as in a SessionRow: the client's id, the sequence number, the number of the log
+entry, and the result. The fifth is the time of the request on the cluster's shared clock, in
+microseconds. The sixth is the size of the result.
 """
 
 
@@ -95,9 +99,11 @@ class Update(Part):
 
 class ChainRules(Part, omit_defaults=True):
     """
-    The cluster's rules. A quota of 0 means that there is none.
+    The settings that all servers of a cluster must share.
 
     ``{"sessions":9,"machine":3,"promises":0,"acceptances":0,"quota":2048}``
+
+    The quota limits the size of the stored data, in MiB. 0 means that no quota is set.
     """
 
     sessions_max: Number = field(name="sessions")
@@ -109,10 +115,12 @@ class ChainRules(Part, omit_defaults=True):
 
 class Founding(Part, tag_field="kind", tag="founding", omit_defaults=True):
     """
-    Link 0, which begins a chain. The rules are missing if an older release wrote it.
+    The first entry (link 0) of a replicated log.
 
-    ``{"kind":"founding","chain":"…","machine":"register","founders":[["A","…"]],"rules":{…}}``,
-    plus ``"succeeds":"…"`` if the chain replaces an earlier chain that lost its majority.
+    ``{"kind":"founding","chain":"…","machine":"register","founders":[["A","…"]],"rules":{…}}``
+
+    ``"rules"`` is missing if an older release wrote the entry. If the log replaces an earlier log
+    that lost a majority of its servers, the extra field ``"succeeds"`` holds the earlier log's id.
     """
 
     chain_id: Name = field(name="chain")
@@ -168,7 +176,11 @@ RawLink: TypeAlias = Founding | RawUpdates | NewMaster | Nothing
 
 
 class Member(Part):
-    """``{"uid":"D","birth":"…","peer":"10.0.0.4:7101","client":"10.0.0.4:7001","replaces":""}``."""
+    """
+    A member of the cluster.
+
+    ``{"uid":"D","birth":"…","peer":"10.0.0.4:7101","client":"10.0.0.4:7001","replaces":""}``
+    """
 
     uid: Uid
     birth: ChainId
@@ -178,7 +190,7 @@ class Member(Part):
 
 
 class Charter(Part):
-    """``{"members":[…],"rules":{…},"since":0}``."""
+    """The cluster's members and rules: ``{"members":[…],"rules":{…},"since":0}``."""
 
     members: Annotated[tuple[Member, ...], Meta(min_length=1, max_length=SERVERS_MAX)]
     rules: ChainRules
@@ -187,11 +199,12 @@ class Charter(Part):
 
 class Snapshot(Part, omit_defaults=True):
     """
-    The replicated data after some link.
+    The replicated data at one point in the log.
 
     ``{"value":"hello","sessions":[…],"forgotten_before":0,"master":null,"charter":{…}}``
 
-    The least recently used session comes first. A chain of an older release may have no charter.
+    The clients' sessions are listed with the least recently used first. ``"charter"`` (the members
+    and rules) may be missing if an older release started the cluster.
     """
 
     value: Any
@@ -239,10 +252,11 @@ class Datagram(
     Part, rename={"sender": "from", "receiver": "to"}, tag_field="type", omit_defaults=True
 ):
     """
-    The envelope. Its fields and the message's share one flat object.
+    The envelope: the fields that every message has, such as its sender and receiver.
 
-    The optional ``"decided":[1,"A"]`` names the proposal that decided the previous link, and
-    ``"from_stamp"`` says how often the sender has saved its state.
+    The message's own fields are added to the same flat JSON object. Two envelope fields are
+    optional. ``"decided":[1,"A"]`` names the Paxos proposal that decided the previous log entry.
+    ``"from_stamp"`` says how many times the sender has saved its state.
     """
 
     cluster: Cluster

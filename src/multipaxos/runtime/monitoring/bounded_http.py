@@ -34,7 +34,7 @@ class Bounds:
 
 class BoundedConnections(WrappingFactory):
     """
-    Creates HTTP connections within the limits.
+    Creates HTTP connections, and enforces the limits in a :class:`Bounds` on them.
 
     Invariant: no input raises an exception in the reactor, which would stop the process.
     """
@@ -77,7 +77,7 @@ class _Request(Request):
 
     @override
     def gotLength(self, length: int | None) -> None:
-        # Also refuse a body of unknown length, because it could be arbitrarily long.
+        # A body of unknown length could be arbitrarily long, so refuse it like an oversized one.
         channel: Any = self.channel
         if length is None or length > channel.site.bounds.body_bytes:
             raise _BodyTooLargeError

@@ -1,4 +1,4 @@
-"""The HTTP port: metrics, health and readiness, for programs that watch the server; read only."""
+"""The read-only HTTP port that gives monitoring programs metrics, health and readiness."""
 
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
@@ -41,7 +41,7 @@ class HttpPort(BoundedConnections):
     """Serves GET and HEAD."""
 
     def __init__(self, subject: Readings, *, reactor: Any) -> None:
-        """Report on *subject*."""
+        """Serve the metrics, health and readiness that *subject* provides."""
         super().__init__(_Pages(subject), reactor=reactor, bounds=BOUNDS)
 
 

@@ -1,8 +1,9 @@
 """
-What a server counts and measures, in Prometheus' terms; docs/reference/metrics.md lists all of it.
+A server's Prometheus counters and histograms; docs/reference/metrics.md lists them all.
 
-Every server has a registry of its own: a process may hold several. The counts are plain numbers,
-because the library's counters take a lock each time, which slows down every write.
+Each server has its own registry, because one process may run several servers. Counts are kept as
+plain numbers: the Prometheus library's counters take a lock for each increment, which would slow
+down every write.
 """
 
 import time
@@ -78,7 +79,7 @@ class Histogram:
         self.sum = 0.0
 
     def observe(self, seconds: float) -> None:
-        """Count a time."""
+        """Record a duration of *seconds*."""
         self.counts[bisect_left(self.bounds, seconds)] += 1
         self.sum += seconds
 
@@ -87,7 +88,7 @@ class Metrics(Collector):
     """Counts the messages, the events and the requests of one server, as it is told of them."""
 
     def __init__(self, machine: StateMachine) -> None:
-        """Begin at zero; *machine* knows the server's commands."""
+        """Start all counts at zero. The state machine *machine* supplies the command names."""
         self._machine = machine
         self._created = time.time()
         self.counter = partial(counter_family, self._created)
@@ -127,17 +128,17 @@ class Metrics(Collector):
         yield self._histogram("save", SAVE_SECONDS, (), {(): self.save_seconds})
 
     def render(self, accept: str) -> tuple[bytes, str]:
-        """Return all metrics as text, and the content type, chosen by the *accept* header."""
+        """Return the metrics and their content type. The header *accept* selects the format."""
         return render(self.registry, accept)
 
     # -- the driver --------------------------------------------------------------------------------
 
     def sent(self, envelope: Envelope) -> None:
-        """Count a message."""
+        """Count a message that was sent to another server."""
         self._sent[type(envelope.message)] += 1
 
     def delivered(self, envelope: Envelope) -> None:
-        """Count a message."""
+        """Count a message that was received from another server."""
         self._received[type(envelope.message)] += 1
 
     def happened(self, event: Event) -> None:
@@ -197,10 +198,10 @@ def refusal_counts(statistics: Statistics) -> dict[Labels, int]:
 
 
 def render(registry: CollectorRegistry, accept: str) -> tuple[bytes, str]:
-    """Return all metrics as text, and the content type, chosen by the *accept* header."""
+    """Return the metrics and their content type. The header *accept* selects the format."""
     try:
         encode, content_type = choose_encoder(accept)
-    except (TypeError, ValueError):  # The requested version is not a number.
+    except (TypeError, ValueError):  # The header names a format version that is not a number.
         encode, content_type = choose_encoder("")
     return encode(registry), content_type
 

@@ -33,7 +33,7 @@ def calls_of(name: str, observers: Iterable[object]) -> list[Listener]:
 
 
 def together(calls: Sequence[Listener]) -> Listener:
-    """Return a function that calls each of *calls* with its one argument, in order."""
+    """Return a function that takes one argument and passes it to each of *calls*, in order."""
     if len(calls) <= 1:
         return calls[0] if calls else _do_nothing
     first, rest = calls[0], together(calls[1:])
@@ -47,7 +47,7 @@ def together(calls: Sequence[Listener]) -> Listener:
 
 
 def together_with_two(calls: Sequence[Listener]) -> Listener:
-    """Return a function that calls each of *calls* with its two arguments, in order."""
+    """Return a function that takes two arguments and passes them to each of *calls*, in order."""
     if len(calls) == 1:
         return calls[0]
 

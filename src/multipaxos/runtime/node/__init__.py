@@ -1,6 +1,6 @@
 """
 One member of the cluster, without the sockets for its clients.
 
-It takes requests, and gives back their outcomes and the changes for clients that watch keys. Start
-reading with ``node``, then ``requests``.
+A member takes requests and returns their outcomes. It also reports which keys have changed, so that
+clients that watch keys can be notified. Start reading with ``node``, then ``requests``.
 """

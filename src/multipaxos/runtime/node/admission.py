@@ -4,15 +4,17 @@ Decides when a request is handed to the Paxos protocol, and whether it is refuse
 The cost of each request is estimated once, when it arrives. There are three kinds:
 
 - A *cheap* request is handed over at once.
-- A *costly* request waits in a queue while the costly requests under way use up a budget of work.
-  If it is a read, this server answers it from its own state, unless this server is the master or
-  there is none, and the read is known to be quick.
+- A *costly* request may have to wait in a queue, because the costly requests under way share a
+  budget of *work* (estimated processor time). This server usually answers a costly read from its
+  own state. But if this server is the master, or there is no master, a costly read whose cost is
+  fully known goes to the protocol.
 - A read of all keys, such as KEYS, bypasses the queue, because it runs in short time slices.
 
-A write is refused if the larger state would not fit into the server's memory. The *reserve* is
-extra space beyond that limit and beyond the quota, of which some writes may use a fraction, their
-*share*; see :mod:`.reserve`. A *dry run* applies a request and discards the result, to measure it.
-:mod:`multipaxos.thresholds` has the figures and their reasons.
+A write is refused if it would make the state too large for the server's memory. The *reserve* is
+extra space beyond that limit and beyond the cluster's quota. Some writes may use a fraction of the
+reserve, which is called their *share*; see :mod:`.reserve`. A *dry run* measures a request by
+applying it and discarding the result. :mod:`multipaxos.thresholds` has the figures and their
+reasons.
 """
 
 from collections.abc import Callable, Sequence
@@ -57,10 +59,10 @@ No client sees it, because the front end submits the commands again in smaller g
 """
 TOO_COSTLY_FOR_OLDER = Refused(reason=TOO_COSTLY.text.removeprefix("REFUSED "))
 """
-The refusal of a request that costs too much.
+The refusal of a request that would take too much processor time.
 
-It is needed only while the cluster runs an old version of the state machine, which does not limit a
-request's work itself.
+Newer versions of the state machine refuse such a request themselves. So this refusal is used only
+while the cluster runs an older version.
 """
 
 
@@ -79,10 +81,12 @@ class Admission:
         flush: Callable[[], None],
     ) -> None:
         """
-        Pass each request that may go to the protocol to *on_admitted*.
+        Set up the callbacks that receive the admitted requests and the outcomes.
 
-        *flush* hands the admitted requests to the protocol. It is called here only for requests
-        that had to wait; otherwise the caller of :meth:`admit` flushes.
+        *on_admitted* is called with each request that is ready for the Paxos protocol.
+
+        *flush* hands the admitted requests to the protocol. This class calls it only for requests
+        that had to wait. For all others, the caller of :meth:`admit` must flush.
 
         *on_outcome* gets the refusals, and the results of the reads that this server answers
         itself.
@@ -94,31 +98,29 @@ class Admission:
         self._waiting: dict[RequestID, tuple[Request, Estimate]] = {}
         """The costly requests that wait for their turn, oldest first."""
         self._under_way: dict[RequestID, int] = {}
-        """The estimated work of each costly request whose turn has come."""
+        """The estimated processor time of each costly request that has started but not ended."""
         self._ended_work = 0
         """
-        The work of the costly requests that have ended in this turn of the loop.
+        The total estimated cost of the costly requests that ended in this event loop iteration.
 
-        It counts against the budget until the next turn, so that one turn cannot run the whole
-        queue.
+        They still count as running until the next iteration. Otherwise a single iteration could run
+        all queued requests.
         """
         self._running: dict[RequestID, Callable[[], None]] = {}
-        """For each read or dry run that this server is working on, the function that cancels it."""
+        """Maps each local read or trial run in progress to the function that cancels it."""
         self._abandoned: dict[RequestID, int] = {}
-        """
-        The size of each long request that the protocol still holds, although its client has left.
-        """
+        """The length in characters of each long, unfinished request whose client has left."""
 
     def admit(self, request: Request, *, is_divisible: bool) -> None:
         """
-        Pass *request* on, queue it or refuse it.
+        Accept *request* for immediate processing, queue it, or refuse it.
 
         *is_divisible* says that the request is a pipeline which the front end can split into
         smaller ones.
         """
         request_id, command, _ = request
         if request_id in self._running:
-            return  # This is a retry.
+            return  # Ignore a retry of a request that is still running.
         if self._abandoned and self._is_one_too_many(request_id, command):
             self._on_outcome(request_id, TOO_MANY_ABANDONED)
             return
@@ -150,7 +152,7 @@ class Admission:
             self._ended_work += self._under_way.pop(request_id)
 
     def close(self) -> None:
-        """Cancel the reads and dry runs that this server is working on."""
+        """Drop the queued requests, and cancel the local reads and trial runs in progress."""
         self._waiting.clear()
         while self._running:
             self._running.popitem()[1]()
@@ -158,9 +160,10 @@ class Admission:
 
     def abandon(self, request_id: RequestID) -> None:
         """
-        Note that no client waits for a request any more.
+        Note that no client is waiting for the request *request_id* any more.
 
-        If the protocol does not have it yet, it is dropped. The client may still retry it.
+        If the request has not reached the protocol yet, it is dropped. That does not prevent the
+        client from sending it again.
         """
         update = self._replica.queue.get(request_id)
         if request_id in self._waiting or request_id in self._running:
@@ -171,10 +174,16 @@ class Admission:
     # -- when a request goes -----------------------------------------------------------------------
 
     def _schedule(self, request: Request, estimate: Estimate, *, is_divisible: bool) -> None:
-        """Propose *request* now, queue it, or refuse it so that the front end splits it."""
+        """
+        Start *request* now, or queue it.
+
+        A pipeline that can be split (*is_divisible*) is never queued. If it would have to wait, or
+        costs too much time or memory, it is refused, and the front end resubmits it in parts.
+        """
         request_id, command, _ = request
         is_costly = estimate.work > FREE_WORK or self._would_overtake_a_pop(command)
-        is_costly &= request_id not in self._under_way  # Otherwise this is a retry.
+        # A retry of a request that is already under way must not be queued or counted again.
+        is_costly &= request_id not in self._under_way
         must_wait = is_costly and bool(self._waiting or self._is_budget_used())
         if is_divisible and (
             must_wait or estimate.work >= WORK_UNDER_WAY or not self._fits_memory(estimate)
@@ -196,14 +205,19 @@ class Admission:
         return sum(self._under_way.values(), self._ended_work) >= WORK_UNDER_WAY
 
     def _give_turns(self) -> None:
-        """Start queued requests, oldest first, until the budget is used up."""
+        """Start queued requests, oldest first, until the total cost under way reaches its limit."""
         self._ended_work = 0
         while self._waiting and not self._is_budget_used():
             self._take_turn(*self._waiting.pop(next(iter(self._waiting))))
         self._flush()
 
     def _take_turn(self, request: Request, estimate: Estimate) -> None:
-        """Start a costly *request*: read it here, propose it, or first give it a full dry run."""
+        """
+        Start a costly *request* in one of three ways.
+
+        A read may be answered from this server's own state. A request that may exceed a limit is
+        first measured by a trial run in a thread. Any other request is proposed at once.
+        """
         replica, (request_id, command, _) = self._replica, request
         self._under_way[request_id] = max(estimate.work, FREE_WORK)
         # A follower answers costly reads itself. If it forwarded them, the master might have to
@@ -217,8 +231,9 @@ class Admission:
         else:
             attempt = dry_run(replica, command, work_allowed(command), finds_shares=True)
             mark = self._marker_of(command)
-            # The thread also writes the shares into the request. That measures the request's size
-            # again, which would take too long on the event loop.
+            # After the trial run, mark() writes into the request how far it may exceed the quota.
+            # That runs in the thread too, because it recomputes the request's size, which would
+            # take too long on the event loop.
             steps = in_thread(lambda: (found := attempt(), mark(found.shares)))
             self._running[request_id] = self._slices.begin(steps, partial(self._dry_ran, request))
 
@@ -249,9 +264,9 @@ class Admission:
         )
 
     def _needs_full_dry_run(self, command: Command, estimate: Estimate) -> bool:
-        """Tell whether *command* needs a full dry run, because it may exceed a limit."""
+        """Tell whether *command* may exceed a limit, and so must be measured by a trial run."""
         if estimate.is_complete:
-            # The state may have come close to its limit while the request waited for its turn.
+            # Check the state's size again: it may have neared its limit while the request waited.
             is_write = not self._replica.machine.is_read(command)
             return is_write and not estimate.shares and self._is_near_limit()
         replica = self._replica
@@ -263,7 +278,11 @@ class Admission:
         )
 
     def _dry_ran(self, request: Request, result: Callable[[], tuple[Estimate, Command]]) -> None:
-        """Propose or refuse *request*, now that its full dry run has ended with *result*."""
+        """
+        Propose or refuse *request*, now that a trial run has measured its cost.
+
+        *result* returns the measured cost and the command to propose.
+        """
         request_id, command, _ = request
         del self._running[request_id]
         estimate, marked = result()
@@ -274,7 +293,11 @@ class Admission:
             self._on_outcome(request_id, TOO_COSTLY_FOR_OLDER)
 
     def _fits_memory(self, estimate: Estimate) -> bool:
-        """Tell whether the estimated growth fits, counting the request's share of the reserve."""
+        """
+        Tell whether the state still fits in memory after growing by *estimate*.
+
+        Some requests may exceed the normal limit by a fraction (``estimate.shares``) of a reserve.
+        """
         if estimate.growth <= 0:
             return True
         size = self._replica.snapshot.tally().bytes
@@ -282,15 +305,21 @@ class Admission:
         return size + estimate.growth <= limit.bytes + min(estimate.shares or [0]) * limit.reserve
 
     def _marker_of(self, command: Command) -> Callable[[Sequence[float]], Command]:
-        """Return a thread-safe function that takes shares and returns *command* with them added."""
+        """
+        Return a thread-safe function that writes into *command* how far it may exceed the quota.
+
+        The function takes the permitted fractions of the reserve, which is the extra space beyond
+        the quota. It returns the new command.
+        """
         quota_mib = quota_mib_of(self._replica.snapshot.charter)
         return partial(with_reserve, self._replica.machine, command, quota_mib=quota_mib)
 
     def _propose(self, request: Request, estimate: Estimate, marked: Command = ()) -> None:
         """
-        Admit *request* with its share of the reserve, or refuse it for lack of memory.
+        Admit *request*, or refuse it if the state would become too large for this server's memory.
 
-        *marked* is the request's command with the share written into it, if the caller has that.
+        If *estimate* allows the request to exceed the quota, that allowance is written into its
+        command. A caller that has done this already passes the resulting command as *marked*.
         """
         request_id, command, since = request
         if not self._fits_memory(estimate):

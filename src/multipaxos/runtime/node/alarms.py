@@ -25,10 +25,16 @@ SLOW_SAVES_MIN = 3
 """The minimum number of slow saves for an alarm. A few are normal while a checkpoint is written."""
 CLOCKS = 2
 """
-The number of clocks in a comparison. Each may be off by ``clock_rate_error``, so errors add up.
+The factor by which ``clock_rate_error`` is multiplied when two servers' clocks are compared.
+
+Each clock may be off by that error, so the two may differ by twice as much without an alarm.
 """
 CLOCK_NOISE = 0.001
-"""The difference in clock rates that is tolerated in addition, as noise from network delays."""
+"""
+An extra margin for the measured difference between two clocks' rates (0.001 is 0.1 %).
+
+It allows for the noise that network delays add to the measurement.
+"""
 MISCONFIGURATIONS = (
     Refusal.UNSEALED,
     Refusal.UNKNOWN_KEY,
@@ -38,29 +44,35 @@ MISCONFIGURATIONS = (
     Refusal.WRONG_SPEAKER,
 )
 """
-Reasons for refusing a message that point to a wrong configuration.
+If a message is refused for one of these reasons, a server is probably misconfigured.
 
-An unknown sender is not among them, because every new server is unknown until it is added. A
-separate alarm covers that: see OUTSIDER_SECONDS.
+An unknown sender is not among the reasons, because every new server is unknown until it is added.
+Unknown senders have their own alarm: see OUTSIDER_SECONDS.
 """
 REFUSED_MESSAGES_MIN = 20
-"""The alarm is raised once this many messages are refused for one reason within a few minutes."""
+"""The number of messages refused for one reason, within a few minutes, that raises an alarm."""
 OUTSIDER_SECONDS = 1800.0
 """
-How long a server that is no member may keep sending messages before that is an alarm.
+How many seconds a server outside the cluster may keep sending messages before an alarm is raised.
 
-This gives the operator time to add it or to stop it.
+This gives the operator time to add that server to the cluster, or to stop it.
 """
 CERTIFICATE_DAYS = 14
 """How many days before its expiry a certificate should be renewed."""
 FREE_PART = 0.05
-"""A disk is nearly full if less than this fraction of it is free, and less than FREE_BYTES."""
+"""
+The fraction of a disk that must be free, or else the disk counts as nearly full.
+
+On a large disk, FREE_BYTES of free space is enough.
+"""
 FREE_BYTES = 5e9
 """
-The free space above which FREE_PART does not apply, so that a large disk raises no early alarm.
+The number of free bytes that is enough even if it is less than the fraction FREE_PART of the disk.
+
+This keeps a large disk from raising an alarm too early.
 """
 STATES_FREE = 2
-"""A disk is also nearly full if it lacks the space for this many more copies of the state."""
+"""A disk counts as nearly full unless its free space can hold this many copies of the state."""
 FULL_PART = 0.8
 """The state is nearly full at this fraction of its quota, or of the size that memory allows."""
 
@@ -77,8 +89,8 @@ def alarms_of(
     state_path: Path,
 ) -> Iterator[tuple[str, str]]:
     """Yield the name and the description of each active alarm of a server."""
-    # Do not raise this alarm for a server that is still joining: the phase in its status already
-    # says why it does not take part.
+    # A server that is still joining the cluster is expected not to be ready, and its status already
+    # says so. So report a server as missing only if it is in the phase "serving".
     if why_not_ready is not None and phase(replica) == "serving":
         yield "MultipaxosServerMissing", f"does not take part: {why_not_ready}"
     behind_seconds = health.behind_seconds

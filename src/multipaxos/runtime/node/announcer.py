@@ -1,8 +1,8 @@
 """
-Decides which servers are sent a bulletin.
+Decides which former servers are sent a bulletin: a notice that they are no longer members.
 
-A bulletin is a signed notice from which a server learns that it was removed, or that its chain (its
-replicated log) was replaced by a new one; see :mod:`multipaxos.runtime.peers.bulletins`.
+A bulletin is signed. It tells a server that it was removed, or that its chain (its replicated log)
+was replaced by a new one; see :mod:`multipaxos.runtime.peers.bulletins`.
 """
 
 from collections.abc import Callable
@@ -20,22 +20,27 @@ REFUSALS_OF_FORMER_SERVERS = frozenset(
     {Refusal.BROKEN_SEAL, Refusal.WRONG_ADDRESS, Refusal.OTHER_RECEIVER}
 )
 """
-The reasons for refusing a message that suggest a former server as its sender.
+If a message is refused for one of these reasons, its sender may be a former member of the cluster.
 
-They arise when the sender's name, or the address that it sends to, now belongs to another server.
+These refusals occur when another server has taken over the sender's name, or the address to which
+the sender writes.
 """
 REPLIES_MAX = 16
-"""The maximum number of replies between two polls, so that stray traffic is not amplified."""
+"""
+The maximum number of bulletins sent as replies between two calls of :meth:`Announcer.poll`.
+
+The limit keeps this server from amplifying stray traffic.
+"""
 
 
 class Announcer:
     """
     Sends the bulletins of *replica* to servers that are no longer members.
 
-    Usually a bulletin is a reply to a message that was refused. But after a restore or a recovery,
-    the old servers may know none of the new chain's addresses, and so send no message. The new
-    chain's servers therefore also send bulletins to the former servers that the operator has
-    listed.
+    Usually a bulletin is sent in reply to a message that was refused. But a restore or a recovery
+    starts a new cluster, and the old servers may know none of its addresses, so no message from
+    them arrives. The new cluster therefore also sends bulletins, unasked, to the former servers
+    that the operator has listed.
     """
 
     def __init__(
@@ -45,15 +50,15 @@ class Announcer:
         config: Config,
         tell: Callable[[str], None],
     ) -> None:
-        """Warn the operator through *tell* if the list of former servers is unusable."""
+        """Keep the arguments. *tell* receives a warning if the list of former servers is faulty."""
         self._replica, self._messenger, self._config, self._tell = replica, messenger, config, tell
         self._replied: set[SocketAddress] = set()
-        """The addresses that have had a reply since the last poll."""
+        """The addresses that were sent a bulletin as a reply since :meth:`poll` last ran."""
         self._trouble = ""
         """The last warning, which is not repeated."""
 
     def refused(self, refusal: Refusal, source: SocketAddress) -> None:
-        """Reply to a refused message from *source*, if the *refusal* suggests a former server."""
+        """Send a bulletin to *source* if *refusal* suggests that it is a former member."""
         may_have_old_key = refusal is Refusal.UNKNOWN_KEY and self._messenger.seals.retired
         is_due = source not in self._replied and len(self._replied) < REPLIES_MAX
         if is_due and (may_have_old_key or refusal in REFUSALS_OF_FORMER_SERVERS):
@@ -61,7 +66,11 @@ class Announcer:
             self._announce(source)
 
     def poll(self) -> None:
-        """Notify former servers if this chain has replaced another. Call it about once a second."""
+        """
+        Send bulletins to the listed former servers, if this cluster has replaced an earlier one.
+
+        Call this method about once a second.
+        """
         self._replied.clear()
         founding, book = self._replica.founding, self._messenger.address_book
         if founding is None or not founding.succeeds or self._config.path is None:

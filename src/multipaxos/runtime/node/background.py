@@ -43,13 +43,19 @@ class LinkThread:
         self._change_log = change_log
         self._hurried = abandoning(lambda: self._event_seconds() > PATIENCE_SECONDS)
         """
-        A context that aborts costly commands once the driver's current event has taken too long.
+        The ``contextvars.Context`` in which commands are applied on the event loop.
+
+        In it, a slow command is aborted once the current event has taken over PATIENCE_SECONDS.
         """
         self.cancel: Callable[[], None] = lambda: None
         """Aborts the work of the thread, if there is any."""
 
     def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
-        """Do *work* on *updates* at once and return its result, or None if it takes too long."""
+        """
+        Call *work* on the event loop and return its result; return None if it is too slow for that.
+
+        *updates* are the requests that *work* applies. If they are very large, it is not called.
+        """
         words = characters = 0
         for update in updates:
             words += len(update.command)
@@ -60,20 +66,24 @@ class LinkThread:
             result = self._hurried.run(work)
         except AbandonedError:
             return None
-        # Clients that watch keys need the link's changes, and computing those takes as long as
-        # applying the link did. So give up if half of the time is used already.
+        # If clients watch keys, the changed keys must be computed next, which takes as long as
+        # applying the link did. So give up if more than half of PATIENCE_SECONDS has passed.
         if self._change_log.feeds and self._event_seconds() > PATIENCE_SECONDS / 2:
             return None
         return result
 
     def begin(self, work: Work, event: Callable[[Work], None]) -> None:
-        """Do *work* in a thread, and then call *event* with a function that returns its result."""
+        """
+        Run *work* in a thread, and call *event* when it has finished.
+
+        *event* receives a function that returns the result of *work*.
+        """
 
         def apply() -> Effect:
             began, effect = thread_time(), work()
-            # Also compute here which keys the link has changed, because that applies the commands
-            # again. After a very slow link, do so even if no client watches keys yet. A client that
-            # began to watch later would otherwise stall the event loop with that work.
+            # Finding out which keys the link has changed means applying its commands again, so do
+            # that in this thread too. After a very slow link, do it even if no client watches keys
+            # yet. Otherwise a client that starts watching later would stall the event loop.
             if self._change_log.has_watchers or thread_time() - began > 2 * PATIENCE_SECONDS:
                 return effect._replace(changes=tuple(map(with_changes, effect.changes)))
             return effect

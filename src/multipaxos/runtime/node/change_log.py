@@ -31,28 +31,32 @@ from multipaxos.machines.versions.conversions import told_by
 CHANGES_MAX = 10_000
 """The maximum number of changes kept."""
 CHARACTERS_MAX = 16 * 2**20
-"""The approximate limit on the total size of the changes that are kept."""
+"""The approximate limit on the total size of the kept changes, in characters."""
 WORDS_PER_CHANGE = 8
-"""The number of arguments that count as one change, to estimate the changes of a long command."""
+"""A long command is estimated to make one change for every this many arguments."""
 
 Follower: TypeAlias = Callable[[Changes | Applied, Collection[str] | None], None]
 """
-A callback that is called for each applied link.
+A callback that is called after each entry of the replicated log is applied.
 
-It is also called when the server skips links by copying a peer's state. Its second argument has the
-keys that the link's commands name, or is None if any key may have changed.
+It is also called when the server skips log entries by copying a peer's state. Its second argument
+is the keys that appear in the log entry's commands, or None if any key may have changed.
 """
 Wake: TypeAlias = Callable[[int, int], None]
 """
-A callback that wakes a watcher after a link.
+A callback that wakes a watcher after an entry of the replicated log has been applied.
 
-Its first argument is the sequence number of that link's first change. Its second argument is the
-number of watchers that are woken together.
+Its first argument is the sequence number of the first change that the entry made. Its second
+argument is the number of watchers that are woken together.
 """
 
 
 class Position(NamedTuple):
-    """A change's position: the number of its *link*, and its index (*place*) within that link."""
+    """
+    Where a change occurred in the replicated log.
+
+    *link* is the number of the log entry. *place* is the index of the change within that entry.
+    """
 
     link: int
     place: int
@@ -64,7 +68,7 @@ class PlacedChange:
 
     position: Position
     key: str | None
-    """None if the state machine has no keys."""
+    """The key that changed, or None if the state machine has no keys."""
     value: State
     pushes: dict[tuple[int, bool], bytes] = field(default_factory=dict, compare=False)
     """
@@ -76,7 +80,7 @@ class PlacedChange:
 
 
 class ChangesMissingError(Exception):
-    """Some changes after a position are unavailable; the message says up to which link."""
+    """Some requested changes are unavailable. The message names the last log entry affected."""
 
 
 def is_watched(changed: str | None, key: str | None, prefix: str, database: int = 0) -> bool:
@@ -97,38 +101,46 @@ class ChangeLog:
     """
     Keeps recent changes, and wakes watchers when new ones arrive.
 
-    Computing the changes of a link, here called *examining* it, costs as much as applying it. So
-    that is put off until somebody asks for them.
+    Changes are made by *links*, the entries of the replicated log. To *examine* a link is to
+    compute its changes. That costs as much as applying the link, so it is put off until somebody
+    asks for the changes.
 
-    Besides its position, each change has a sequence number. These numbers count from this server's
-    start, so they differ between servers.
+    Each change has a sequence number as well as a position in the replicated log. Sequence numbers
+    count from this server's start, so they differ between servers.
     """
 
     def __init__(self, instance: int, free: Callable[[State], None] = lambda _: None) -> None:
         """
-        Start at link number *instance*.
+        Create an empty change log that starts at entry number *instance* of the replicated log.
 
-        *free* is called with each large database that FLUSHDB or FLUSHALL drops, to free its
-        memory.
+        When FLUSHDB or FLUSHALL drops a large database, *free* is called to release its memory.
         """
         self._free = free
         self._complete_after = Position(instance - 1, END_OF_LINK)
         """The log has every change after this position. Earlier changes may be missing."""
         self._applied: deque[tuple[Applied, int, int]] = deque()
-        """The links that are not examined yet, each with its estimated changes and characters."""
+        """
+        The applied log entries whose changes have not been computed yet.
+
+        Each comes with two estimates: the number of its changes, and their size in characters.
+        """
         self._applied_commands = self._applied_characters = 0
         self._changes: deque[PlacedChange] = deque()
         """The computed changes, oldest first."""
         self._first = 0
-        """The number of the oldest change in *_changes*."""
+        """The sequence number of the oldest change in *_changes*."""
         self._examined_link = instance - 1
         self._characters = 0
         self._wake: dict[str | None, dict[object, Wake]] = {}
-        """The wake-up callback of each watcher, by the key that it watches; None stands for all."""
+        """
+        The watchers' wake-up callbacks, grouped by the watched key.
+
+        Watchers that are not limited to a single key are listed under None.
+        """
         self._listeners: dict[object, Callable[[Changes], None]] = {}
-        """The callbacks that receive each link's changes as soon as the link is applied."""
+        """The callbacks that receive the changes of each log entry as soon as it is applied."""
         self.followers: tuple[Follower, ...] = ()
-        """The callbacks that need only the keys of each link, and not its changes."""
+        """The callbacks that need to know which keys a log entry touches, but not their values."""
         self.feeds: set[object] = set()
         """
         The open watches that need every change, including those that lag behind at the moment.
@@ -136,7 +148,12 @@ class ChangeLog:
         self.is_closed = False
 
     def take(self, news: Changes | Applied) -> None:
-        """Record an applied link. If the server has skipped links, record a gap instead."""
+        """
+        Record that an entry of the replicated log was applied.
+
+        *news* may instead say that the server has skipped entries by copying a peer's state. In
+        that case, record that their changes are missing.
+        """
         keys = news.keys
         if keys is None and isinstance(news, Applied):
             keys = news.machine.keys_of_all(news.commands)
@@ -145,8 +162,8 @@ class ChangeLog:
         if keys is None and isinstance(news, Applied) and (large := _large_ones(_cleared(news))):
             for entries in large:
                 self._free(entries)
-            # The link has deleted more keys than this log can keep. So record a gap instead of
-            # computing its changes, unless a listener needs them.
+            # The flush has deleted more keys than the change log can hold. Unless a listener needs
+            # these changes, do not compute them, and just record that they are missing.
             if not self._listeners:
                 news = Changes(link=news.link, changes=None)
         if isinstance(news, Changes):
@@ -167,7 +184,7 @@ class ChangeLog:
 
     @property
     def has_watchers(self) -> bool:
-        """Whether the changes of the next link will be needed at once."""
+        """Whether anybody is watching, so that new changes must be computed without delay."""
         return bool(self._listeners or self._wake or self.feeds)
 
     @property
@@ -190,16 +207,17 @@ class ChangeLog:
 
     @property
     def next_number(self) -> int:
-        """The number that the next change will have."""
+        """The sequence number that the next change will have."""
         if self._applied:
             self._examine_all()
         return self._first + len(self._changes)
 
     def number_after(self, position: Position) -> int:
         """
-        Return the number of the first change after *position*, which may not exist yet.
+        Return the sequence number of the first change after *position*.
 
-        Raises ChangesMissingError if a change after *position* may be missing.
+        That change may not have happened yet. Raises ChangesMissingError if a change after
+        *position* may be missing from the log.
         """
         if position < self.complete_after:
             raise ChangesMissingError(
@@ -214,7 +232,11 @@ class ChangeLog:
         return number
 
     def since(self, number: int) -> Iterator[PlacedChange]:
-        """Yield the change with *number* and all after it; ChangesMissingError if it is gone."""
+        """
+        Yield the changes from sequence number *number* onwards.
+
+        Raises ChangesMissingError if the first of them is no longer kept.
+        """
         count = self.next_number - number
         if number < self._first:
             raise ChangesMissingError(
@@ -224,17 +246,23 @@ class ChangeLog:
         yield from reversed([*islice(reversed(self._changes), max(0, count))])
 
     def applied_after(self, link: int) -> list[Applied] | None:
-        """Return the links after *link*; None if any of them is dropped or already examined."""
+        """
+        Return the applied entries of the replicated log that follow entry number *link*.
+
+        Return None if any of them is no longer kept. An entry is dropped once its changes have been
+        computed, or to save memory.
+        """
         if link < max(self._examined_link, self._complete_after.link):
             return None
         return [applied for applied, _, _ in self._applied if applied.link > link]
 
     def wake(self, who: object, action: Wake | None, key: str | None = None) -> None:
         """
-        Call *action* after each link that changes *key*, or after every link if *key* is None.
+        Register *action* to be called after each log entry that changes *key*.
 
-        *who* identifies the watcher. An *action* of None unregisters it. Watchers of one key add no
-        cost to links that change other keys.
+        If *key* is None, *action* is called after every log entry. *who* identifies the watcher.
+        Pass None as *action* to unregister the watcher. A watcher of one key does not slow down
+        changes to other keys.
         """
         if action is not None:
             self._wake.setdefault(key, {})[who] = action
@@ -244,17 +272,25 @@ class ChangeLog:
                 del self._wake[key]
 
     def listen(self, who: object, listener: Callable[[Changes], None] | None) -> None:
-        """Pass all future changes to *listener*; None unregisters it."""
+        """
+        Register *listener* to receive all future changes.
+
+        *who* identifies the registration. Pass None as *listener* to cancel it.
+        """
         if listener is None:
             self._listeners.pop(who, None)
         else:
             self._listeners[who] = listener
 
     def _defer(self, applied: Applied, keys: Iterable[str] | None) -> None:
-        """Keep a link for later examination, and forget the oldest ones if too much is kept."""
+        """
+        Queue an applied log entry, so that its changes can be computed later.
+
+        If the queue grows too large, drop its oldest entries.
+        """
         commands = applied.commands
-        # Estimate the number of changes, because it must be limited too: each change keeps about a
-        # kilobyte of the previous state in memory.
+        # Limit the number of changes as well as their size, because each change keeps about a
+        # kilobyte of the previous state in memory. At this point the number can only be estimated.
         count = max(len(commands), sum(map(len, commands)) // WORDS_PER_CHANGE)
         characters = sum(map(characters_in, commands)) if count <= CHANGES_MAX else 0
         if not applied.is_routine and count <= CHANGES_MAX:
@@ -273,7 +309,7 @@ class ChangeLog:
             self._leave_gap(forgotten.link)
 
     def _examine_all(self) -> Changes:
-        """Compute the changes of all deferred links; return those of the newest."""
+        """Compute the changes of all queued log entries, and return the last entry's changes."""
         newest = Changes(link=0, changes=())
         while self._applied:
             newest = self._examine_oldest()
@@ -292,16 +328,16 @@ class ChangeLog:
         if changes.changes is None:
             self._leave_gap(changes.link)
         else:
-            # Only the newest CHANGES_MAX would be kept, so skip the others. One more than that is
-            # appended, so that the log overflows and records which changes are missing.
+            # The log holds only CHANGES_MAX changes, so skip the older ones. Append one change too
+            # many on purpose: the log then overflows, and so records which changes are missing.
             skipped = max(0, len(changes.changes) - CHANGES_MAX - 1)
             self._first += skipped
             for place, (key, value) in enumerate(changes.changes[skipped:], skipped):
                 self._append(PlacedChange(Position(changes.link, place), key, value))
 
     def _leave_gap(self, link: int) -> None:
-        """Drop all changes, and record that those up to *link* are missing."""
-        # The gap uses up a number, so that even an up-to-date watcher notices it.
+        """Drop all changes, and record that they are missing up to log entry number *link*."""
+        # Skip one sequence number, so that even an up-to-date watcher notices the gap.
         self._first += len(self._changes) + 1
         self._changes.clear()
         self._characters, self._complete_after = 0, Position(link, END_OF_LINK)
@@ -334,9 +370,9 @@ class ChangeLog:
 
 def with_changes(applied: Applied) -> Applied:
     """
-    Return *applied* with its changes computed, unless it has flushed too many keys to list.
+    Return a copy of the log entry *applied* that includes its computed changes.
 
-    Any thread may call this.
+    If the entry has flushed too many keys to list, return it unchanged. Any thread may call this.
     """
     is_gap = applied.keys is None and _large_ones(_cleared(applied))
     return applied if is_gap else applied._replace(found=_changes_in(applied))
@@ -354,9 +390,9 @@ def _changes_in(applied: Applied) -> tuple[Change, ...]:
 
 def _replaced_by(applied: Applied, keys: Iterable[str] | None) -> int:
     """
-    Return the size of the old entries that a link may have replaced.
+    Return the size of the old data that the log entry *applied* may have replaced.
 
-    Those are the entries of *keys* or, if that is None, all entries of the flushed databases.
+    Count the old values of *keys*. If *keys* is None, count all values in the flushed databases.
     """
     before = applied.before
     if type(before) is not Map or not applied.machine.is_keyed:
@@ -367,7 +403,7 @@ def _replaced_by(applied: Applied, keys: Iterable[str] | None) -> int:
 
 
 def _cleared(applied: Applied) -> list[Entries]:
-    """Return the databases that a link has cleared, as they were before it."""
+    """Return the former contents of the databases that the log entry *applied* has flushed."""
     flushed = flushed_by(applied.machine, applied.commands, None)
     return [only(applied.before, number) for number in (flushed.databases if flushed else (0,))]
 

@@ -11,14 +11,17 @@ from dataclasses import dataclass
 
 WINDOW_SECONDS = 150.0
 """
-The replies are grouped into time windows of this length. Only the fastest reply in each window
-counts, because it is the most accurate.
+The length of the time windows into which a peer's replies are grouped.
+
+Only the fastest reply in each window is used, because its timestamp is the most accurate.
 """
 WINDOWS_MIN = 4
-"""The number of windows needed for a comparison, including the current one."""
+"""The number of time windows needed to estimate a peer's drift, counting the current window."""
 WINDOWS_KEPT = 6
 """
-The number of recent windows that are kept. Older ones are dropped, so a fixed clock looks fine.
+The number of recent time windows whose samples are kept.
+
+Older samples are dropped, so that a clock is no longer reported as drifting after it is repaired.
 """
 RESTART_SECONDS = 60.0
 """If a peer's clock reading goes back by more than this, the peer is assumed to have rebooted."""

@@ -25,16 +25,20 @@ from multipaxos.runtime.node.operator_log import OperatorLog
 
 QUIET_POLLS = 2
 """
-The number of polls between a probe that a peer has answered and the next probe of that peer.
+How many polls to wait before probing a peer again, if it has answered the last probe.
 
-From then on, the peer is probed at every poll until it answers. Polls are *retransmit_seconds*
-apart. We count polls rather than seconds, because a server that was paused has sent no probes
-meanwhile, and must not blame its peers for their silence.
+A poll is the periodic check that runs every *retransmit_seconds*. Once the wait is over, the peer
+is probed at every poll until it answers. We count polls rather than seconds, because a server that
+was paused has sent no probes meanwhile, and must not blame its peers for their silence.
 """
 UNANSWERED_PROBES_MAX = 3
 """A peer counts as gone once it has left this many probes in a row unanswered."""
 PATIENCE_POLLS = QUIET_POLLS + UNANSWERED_PROBES_MAX
-"""A server counts as cut off after this many polls without answers, or without progress."""
+"""
+The number of polls (periodic checks) for which a problem must last to make a server unhealthy.
+
+The problem is either that no majority answers, or that the server is stuck behind its peers.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,15 +53,16 @@ class Answer:
     """Identifies the peer's incarnation. It changes if the peer loses its state."""
     chain_id: str
     instance: int
-    """The number of the link that the peer was working on."""
+    """The number of the log entry that the peer was working on."""
 
 
 class Contact:
     """
-    Probes the peers, and decides whether this server is cut off.
+    Probes the peers, and decides whether this server is cut off from the cluster.
 
-    A renewal of the master's lease also proves contact with a majority. The master needs a majority
-    to renew its lease, and it sends a renewal only to servers that it has just heard from.
+    Either of two things proves contact with a majority: answers to the probes, or a renewal of the
+    master's lease. A renewal is proof because the master needs a majority to renew its lease, and
+    sends the renewal only to servers that it has just heard from.
     """
 
     def __init__(
@@ -68,12 +73,12 @@ class Contact:
         ask: Callable[[PeerID], None],
         log: OperatorLog,
     ) -> None:
-        """Watch *replica* on the clock *seconds*. *ask* sends a probe to a peer."""
+        """Monitor *replica*. *seconds* returns the current time; *ask* sends a probe to a peer."""
         self.why_cut_off: str | None = None
-        """NO_MAJORITY, STALLED or OUTSIDER; None while the server is in touch with the cluster."""
+        """Why the server is unhealthy: NO_MAJORITY, STALLED or OUTSIDER. None if it is healthy."""
         self._replica, self._seconds, self._ask, self._log = replica, seconds, ask, log
         self._in_touch_at = seconds()
-        """When the server last counted as in touch."""
+        """When the server last counted as healthy."""
         self._answers: dict[PeerID, Answer] = {}
         """The newest answer of each peer."""
         self._started_at = seconds()
@@ -88,7 +93,7 @@ class Contact:
         self._unrenewed_polls = 0
         """The number of polls since the master's lease was last renewed."""
         self._same_master_polls = 0
-        """The number of polls since the last link that elected a master or renewed its lease."""
+        """The number of polls since a log entry last elected a master or renewed its lease."""
         self._stalled_polls = 0
         """The number of polls in a row at which this server was behind and had not advanced."""
         self._named = replica.snapshot.master
@@ -97,7 +102,7 @@ class Contact:
     # -- events ------------------------------------------------------------------------------------
 
     def hear(self, envelope: Envelope) -> None:
-        """Record *envelope* if it answers a newer probe than its sender has answered so far."""
+        """If *envelope* holds a peer's answer to a probe, record it. Ignore outdated answers."""
         message, last = envelope.message, self._answers.get(envelope.sender)
         if not isinstance(message, IAmAt) or (asked_at := message.asked_at) is None:
             return
@@ -113,7 +118,12 @@ class Contact:
             self._judge()
 
     def charter_changed(self) -> None:
-        """React to a change of members. The wait for a majority restarts, to give new ones time."""
+        """
+        React to a change of the cluster's membership.
+
+        Restart the wait for a majority, so that new members have time to answer. A server that has
+        already found that it lacks a majority does not get this extra time.
+        """
         if self.why_cut_off != NO_MAJORITY:
             self._unrenewed_polls = 0
         self._judge()
@@ -149,7 +159,11 @@ class Contact:
         return self._seconds() - self._in_touch_at if self.why_cut_off else 0.0
 
     def why_not_in_touch(self) -> str | None:
-        """Say why this server is cut off, or that no majority has answered yet; else None."""
+        """
+        Return the reason why this server is unhealthy, or None if it is healthy.
+
+        A server that has just started is reported as lacking a majority until one has answered.
+        """
         replica, present = self._replica, self.present_voters()
         is_proved = self._has_had_majority or replica.quorums.can_decide(present)
         reason = self.why_cut_off or (None if is_proved else NO_MAJORITY)
@@ -208,7 +222,11 @@ class Contact:
         return is_behind and instance == self._instance and not self._replica.is_applying
 
     def _current_answers(self) -> dict[PeerID, Answer]:
-        """Return the answers of the peers that are neither gone nor on a different chain."""
+        """
+        Return the newest answer of each peer that still responds.
+
+        Omit any peer whose replicated log has a different id from this server's.
+        """
         replica = self._replica
         return {
             uid: answer

@@ -24,9 +24,13 @@ class _News(msgspec.Struct, frozen=True):
     """The content of the file."""
 
     chain: str
-    """The id of the chain that this server had. The file is ignored if the server has another."""
+    """
+    The id of this server's replicated log at the time when the file was written.
+
+    If the server has a different log by now, the file is ignored.
+    """
     superseded_by: Successor | None
-    """The chain that has replaced it, if any."""
+    """The replicated log that has replaced this server's log, if any."""
     unlisted_at: int
     """The number of a log entry at which this server is known to be no longer a member."""
 
@@ -37,7 +41,11 @@ class Dismissal:
     def __init__(
         self, replica: BaseReplicatedValue, directory: Path, tell: Callable[[str], None]
     ) -> None:
-        """Pass the file's news to *replica* before it starts; StorageError if it is unreadable."""
+        """
+        Read the file, if there is one, and pass its news to *replica*, which has not started yet.
+
+        Raises StorageError if the file is unreadable. *tell* is used to report a failed write.
+        """
         self._replica, self._tell = replica, tell
         self._path = directory.absolute() / f"{replica.uid}.dismissed"
         news = self._read() if replica.chain_id else None

@@ -51,13 +51,15 @@ a command may return an element, which can be as long as a value.
 """
 _FETCHING = frozenset({"GET", "MGET"})
 """
-The reads of whole values. They are costly only if the master must send the values to a follower.
+The commands that read whole string values.
+
+They count as costly only on a follower, because the master may have to send it the values.
 """
 _SPENDING = HEAVY | {EXPECT}
 """
-The commands whose work may grow with the state.
+The commands that may take more processor time as the state grows.
 
-EXPECT, a condition of a transaction, is among them because it may contain such a command.
+EXPECT, which states a condition for a transaction, is included because it may wrap such a command.
 """
 _MAY_COST = _SPENDING | _ON_COLLECTIONS
 _MAY_COST_AT_FOLLOWER = _MAY_COST | _FETCHING
@@ -69,14 +71,14 @@ class Estimate(NamedTuple):
     work: int = 0
     """The processor time, in units of about a nanosecond."""
     growth: int = 0
-    """By how many bytes it makes the state larger, as far as a dry run has shown that."""
+    """The number of bytes that the request adds to the state, as far as a dry run has shown."""
     shares: tuple[float, ...] = ()
     """
-    The fractions of the reserve, the space beyond the quota, that the request may use; see
-    :mod:`.reserve`.
+    How much of the reserve the request may use, as fractions.
 
-    A pipeline has one fraction for each command, and any other request has only one. The tuple is
-    empty unless the state is near a limit.
+    The reserve is extra space beyond the state's size limit; see :mod:`.reserve`. A pipeline has
+    one fraction for each command, and any other request has a single fraction. The tuple is empty
+    unless the state is nearly full.
     """
     is_complete: bool = True
     """False if the request is too long for a quick dry run, or if the dry run was cut short."""
@@ -104,8 +106,8 @@ def estimate_of(
     if may_cost.isdisjoint(names) and not (is_long or is_near_limit):
         return FREE
     if request[0] == SCRIPT or not isinstance(inner(replica.machine), KeyedMachine):
-        # Neither needs an estimate: the server that runs a script enforces the script's limits, and
-        # the cost of a user's own state machine is unknown.
+        # Do not estimate a script, because the server that runs it enforces its limits. Do not
+        # estimate a request to a user-defined state machine either, because its cost is unknown.
         return FREE
     if is_long:
         return Estimate(WORK_UNDER_WAY, is_complete=False)
@@ -127,10 +129,11 @@ def dry_run(
     replica: BaseReplicatedValue, request: Command, work_max: int, *, finds_shares: bool
 ) -> Callable[[], Estimate]:
     """
-    Return a function that applies *request* to the present state, and returns only its cost.
+    Return a function that measures the cost of *request* by trying it on the present state.
 
-    Any thread may call that function. It stops after *work_max* units of work, or when its caller
-    aborts it through ``abandoning``. With *finds_shares*, it also fills in the estimate's *shares*.
+    Any thread may call that function. It gives up after *work_max* units of work (about a
+    nanosecond each), or when its caller aborts it through ``abandoning``. If *finds_shares* is
+    true, it also computes :attr:`Estimate.shares`: how far the request may exceed the quota.
     """
     whole, first = replica.machine, replica.snapshot.tally()
     machine = cast("KeyedMachine", inner(whole.at(replica.time_to_read_at())))
@@ -139,8 +142,8 @@ def dry_run(
         if request[0] in NAMES and whole.refusal(request) is not None:
             return FREE
         before, work, growth, shares = first, 0, 0, list[float]()
-        # The quota is checked for each command of a pipeline by itself, but for a transaction as a
-        # whole.
+        # To find how far the request may exceed the quota, split it as the quota check does: a
+        # pipeline into its single commands, while a transaction stays whole.
         for step in whole.steps(request) if finds_shares else (request,):
             keys = machine.keyspace_of(before.state, before)
             keys.work_max = work_max - work
@@ -174,10 +177,10 @@ def _element_characters(state: State, commands: Iterable[Command]) -> int:
     total = 0
     for (key, database), count in counts.items():
         text = text_at(0, entries_of(state, database).get(key))
-        # Skip collections whose elements cannot be long. The entry under a collection's key is its
-        # *head*. A small collection is stored inside its head, so a short head means short
-        # elements. The exception is a head that ends with a space: its elements are stored in other
-        # entries.
+        # Skip collections whose elements cannot be long. *text* is the collection's header, which
+        # is stored under its key. A small collection keeps its elements inside the header, so a
+        # short header means short elements. But if the header ends with a space, the elements are
+        # stored separately and may be long.
         is_large = text and (SENDING_WORK * len(text) > FREE_WORK or text[-1] == " ")
         if text and is_large and text.startswith(HEAD):
             head = Head.parse(text)

@@ -20,11 +20,13 @@ T = TypeVar("T")
 
 class FileWatch(ABC, Generic[T]):
     """
-    Polls a file that the configuration names, and passes its content to *taker*, which uses it.
+    Polls a file that the configuration names, and passes the file's content to *taker*.
 
     If the configuration names no such file, the configuration file is polled instead, in case the
-    setting is added. An invalid file changes nothing. An error is reported to *tell*, but only if
-    it occurs twice in a row, because a file may be read while it is being copied.
+    setting is added later.
+
+    If the file becomes invalid, its previous content stays in use. The error is reported to *tell*
+    only if it occurs twice in a row, because a single poll may catch the file half copied.
     """
 
     setting: ClassVar[str]
@@ -83,7 +85,7 @@ class FileWatch(ABC, Generic[T]):
     def _find_path(self) -> Path | None:
         """Return the file that the configuration currently names."""
         if self._config_path is None or not self._config_path.is_file():
-            return None  # It is built in, or was read from a pipe.
+            return None  # The configuration is built in or came from a pipe, so it cannot change.
         text = self._config_path.read_bytes()
         if text != self._config_text:
             config = load_config(self._config_path, reads_password=False)
@@ -93,10 +95,10 @@ class FileWatch(ABC, Generic[T]):
 
 class KeyWatch(FileWatch[Seals]):
     """
-    Polls the cluster's key file, and passes changed keys to :class:`Seals`, which encrypts.
+    Polls the cluster's key file, and passes changed keys to :class:`Seals`.
 
-    ``Seals`` also records which keys the peers have used recently. Each poll begins a new period of
-    that record.
+    ``Seals`` encrypts the messages between servers. It also tracks which keys the peers have used
+    in the current period of time, and each poll tells it to start a new period.
     """
 
     setting, what, seconds = "cluster_key_file", "keys", 1.0
@@ -115,10 +117,10 @@ class KeyWatch(FileWatch[Seals]):
 
 class UsersWatch(FileWatch[Logins]):
     """
-    Polls the users' file, and passes changed users to the logins.
+    Polls the users' file, and passes the users to :class:`Logins` when they change.
 
-    A file that is only half copied may be valid too, and must not revoke the users in its missing
-    half. So a change takes effect only when two polls in a row find the same users.
+    A change takes effect only when two polls in a row find the same users. Otherwise a half-copied
+    file that happens to be valid would revoke the users in its missing half.
     """
 
     setting, what, seconds = "users_file", "users", 0.75

@@ -1,5 +1,5 @@
 """
-The measurements behind a server's alarms. They are taken even if it serves no metrics.
+The measurements behind a server's alarms. They are taken even if metrics are turned off.
 
 The *chain* is the replicated log, and a *link* is one of its entries.
 """
@@ -23,17 +23,22 @@ T = TypeVar("T")
 
 SLOW_SAVE_SECONDS = 0.5
 """
-The duration above which a save counts as slow.
+The duration above which a save to disk counts as slow.
 
 With the default settings, a master may lose its lease during such a save.
 """
 WINDOW_SECONDS = 300.0
-"""Events are counted in time windows of this length. A report covers the last two windows."""
+"""
+The length of the time windows in which slow saves and refused messages are counted.
+
+A count of recent events covers the current window and the previous one.
+"""
 REFUSING_SECONDS = 15.0
 """
 How long after the last refused message the server still counts as refusing messages.
 
-A running peer sends messages at shorter intervals than this.
+A running peer sends messages at shorter intervals than this, so a lasting problem is reported
+without interruption.
 """
 
 
@@ -41,11 +46,11 @@ class RecentCounts(Generic[T]):
     """Tells how much the ever-growing *counts* have grown in the last few minutes."""
 
     def __init__(self, counts: Counter[T], seconds: Callable[[], float]) -> None:
-        """Start the first window now, by the clock *seconds*."""
+        """Start the first time window now. *seconds* returns the current time."""
         self.counts = counts
         self._seconds = seconds
         self._at_previous_window = self._at_this_window = Counter(counts)
-        """The counts when the previous window began. At first, both windows begin together."""
+        """The counts at the start of the previous time window; at first, the initial counts."""
         self._began = seconds()
         """When the current window began."""
 
@@ -65,10 +70,11 @@ class RecentCounts(Generic[T]):
 
 class Health:
     """
-    Measures one server's lag, the rates of its peers' clocks, its saves and its refusals.
+    Measures a server's lag, its peers' clock drift, its slow saves and the messages it refuses.
 
-    The lag is how long ago the others had a link that this server has not reached yet. The number
-    of links between them says little, because a busy cluster decides thousands in a second.
+    The lag is measured in seconds: how long this server has been trying to reach a log entry that a
+    peer already had. Counting the missing entries would say little, because a busy cluster decides
+    thousands of them in a second.
     """
 
     def __init__(
@@ -89,10 +95,10 @@ class Health:
         self._seconds = seconds
         self._chain_id = replica.chain_id
         self._newest = 0
-        """The highest link that any peer on this server's chain has reported."""
+        """The highest entry number that any peer has reported for this server's replicated log."""
         self._target = 0
         """
-        The link that this server must reach to have caught up.
+        The number of the log entry that this server must reach to have caught up.
 
         Whenever the server has reached this target, the current value of *_newest* becomes the next
         target.
@@ -100,7 +106,11 @@ class Health:
         self._target_set_at = seconds()
 
     def heard(self, envelope: Envelope, clock: float | None = None) -> None:
-        """Record which link the sender of *envelope* has reached, and its *clock* reading."""
+        """
+        Record which log entry the sender of *envelope* has reached.
+
+        *clock* is the sender's clock reading, if known. It is used to estimate the clock drift.
+        """
         if envelope.instance > self._newest and envelope.chain_id == self._chain_id:
             self._newest = envelope.instance
         if clock is not None:
@@ -120,13 +130,13 @@ class Health:
         self._refusals_seen = Counter(self.refused.counts)
 
     def other_chains(self) -> list[Caller]:
-        """Return the servers that contact this one, although they keep a different chain."""
+        """Return the servers that have contacted this one but have a different replicated log."""
         own = self._replica.chain_id
         callers = [each for each in self._callers.recent() if own and each.own_chain_id == own]
         return [caller for caller in callers if caller.chain_id not in ("", own)]
 
     def outsiders(self) -> list[Caller]:
-        """Return the servers that contact this one, although they are no members."""
+        """Return the servers that have contacted this one but are not members of the cluster."""
         replica = self._replica
         callers = () if replica.is_outsider else self._callers.recent()
         return [caller for caller in callers if not replica.lists(caller.uid)]
@@ -137,7 +147,7 @@ class Health:
 
     @property
     def behind_seconds(self) -> float:
-        """How long this server has been trying to reach a link that a peer had; 0 if caught up."""
+        """How long this server has been trying to catch up with a peer; 0 if it is not behind."""
         return (
             self._seconds() - self._target_set_at if self._replica.instance < self._target else 0.0
         )
@@ -156,8 +166,8 @@ def disk_space_at(state_path: Path) -> DiskSpace | None:
     """Return the disk space at *state_path*; None if it is unknown."""
     try:
         disk = shutil.disk_usage(state_path.parent)
-        # Count the files beside it too: SQLite's write-ahead log, or a new state file that is being
-        # written.
+        # Count the state file and its companions: SQLite's write-ahead log, or a new state file
+        # that is being written.
         state_bytes = sum(
             each.stat().st_size for each in state_path.parent.glob(f"{state_path.name}*")
         )

@@ -14,7 +14,11 @@ ALARM_SECONDS = 900
 REPEAT_SECONDS = 60
 """Errors that are raised at the same place are logged at most once in this time."""
 LINE_CHARACTERS_MAX = 300
-"""Longer lines of a traceback are cut, because an exception's message may quote a whole value."""
+"""
+The maximum length of a line in a logged traceback.
+
+Longer lines are cut, because an exception's message may quote an entire stored value.
+"""
 
 
 class InternalErrors:
@@ -29,7 +33,7 @@ class InternalErrors:
         self._uid, self._seconds = uid, seconds
         self._newest_at = -inf
         self._logged_at: dict[object, float] = {}
-        """When an error was last logged, by its type and the line that has raised it."""
+        """Maps an exception type and the line that raised it to the time it was last logged."""
         self._lock = Lock()
 
     @property

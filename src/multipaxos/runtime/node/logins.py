@@ -35,13 +35,18 @@ class Logins:
     """
     Checks passwords and certificates against the users' file and the shared password.
 
-    The slow hash of each password is computed only once, and only one is computed at a time. Each
-    pair of host and user has its own queue, and the queues take turns. So a flood of wrong
-    passwords delays the logins of others by only a few hashes.
+    Hashing a password is slow, so the result is cached. Only one password is hashed at a time. The
+    waiting login attempts are queued by host and user, and the queues take turns. So a flood of
+    wrong passwords delays other people's logins only by the time of a few hashes.
     """
 
     def __init__(self, config: Config, reactor: Reactor, log: OperatorLog) -> None:
-        """Begin without users; raise ConfigError if *config* would admit everybody by mistake."""
+        """
+        Start with no users loaded.
+
+        Raises ConfigError if *config* sets ``client_user`` but no ``users_file``, because the
+        server would then let every client in.
+        """
         if config.client_user is not None and config.users_file is None:
             raise ConfigError("client_user names a user, so a server needs a users_file, too")
         password = config.client_password if config.client_user is None else None
@@ -57,24 +62,24 @@ class Logins:
         self._reactor = reactor
         self._log = log
         self._logins: dict[tuple[str, Proof], Login] = {}
-        """The logins that were given out, by user name and proof. Connections share them."""
+        """The logins handed out so far, by user name and credential. Connections share them."""
         self._key = secrets.token_bytes(32)
         """
         A random key for the *quick digests*: cheap keyed hashes, which are remembered instead of
         passwords.
         """
         self._matched: dict[str, bytes] = {}
-        """For each stored hash, the quick digest of the password that has matched it."""
+        """Maps each hash from the users' file to a cheap digest of the password that matched it."""
         self._mismatches: set[tuple[str, bytes]] = set()
-        """The pairs of stored hash and quick digest that are known not to match."""
+        """Known mismatches, each as (hash from the users' file, cheap digest of a password)."""
         self._waiting: dict[tuple[str, str], deque[Attempt]] = {}
-        """The attempts that wait for a slow hash, by host and user."""
+        """The login attempts that are waiting to be hashed, in one queue per host and user."""
         self._guessing = Guessing(reactor.seconds)
         self._delayed: dict[tuple[str, str], tuple[Timeout, dict[Attempt, Proof]]] = {}
         """
-        The attempts whose verdict is delayed to slow down guessing, by host and user.
+        The login attempts whose answers are held back, to slow down password guessing.
 
-        Each of these queues has a timer for its next verdict.
+        There is one queue per host and user. Each queue has a timer that releases its next answer.
         """
         self._is_hashing = False
         self._refusals = RefusalLog(reactor, log.alert)
@@ -116,7 +121,12 @@ class Logins:
         return self._login(DEFAULT_USER, NO_PROOF) or STRANGER
 
     def check(self, attempt: Attempt) -> None:
-        """Give *attempt* its verdict: at once, unless it needs a slow hash or must be delayed."""
+        """
+        Accept or reject the login *attempt*.
+
+        The answer comes later if the password must be hashed first, or if the answer is held back
+        to slow down guessing. Otherwise it comes at once.
+        """
         if self._hash_to_compute(attempt) is None:
             self._judge(attempt)
         else:
@@ -154,8 +164,9 @@ class Logins:
         return (self.users or {}).get(attempt.user, User()).passwords[::-1]
 
     def _quick_digest(self, attempt: Attempt) -> bytes:
-        # scrypt ignores trailing zero bytes of a password. The quick digest must ignore them too,
-        # because only one matching digest is remembered for each stored hash.
+        # scrypt ignores trailing zero bytes in a password, so strip them here as well. Otherwise
+        # one stored hash could match passwords with different digests, and only one of those
+        # digests would be remembered.
         return blake2b(attempt.password.rstrip(b"\0"), key=self._key).digest()
 
     def _proof_of(self, attempt: Attempt) -> Proof:
@@ -171,7 +182,7 @@ class Logins:
         return NO_PROOF
 
     def _hash_to_compute(self, attempt: Attempt) -> str | None:
-        """Return a hash that must be computed before *attempt* can be judged, if any."""
+        """Return a stored hash that the attempt's password must still be tested against, if any."""
         quick = self._quick_digest(attempt)
         for hashed in self._hashes_of(attempt) if self._proof_of(attempt) == NO_PROOF else ():
             if hashed not in self._matched and (hashed, quick) not in self._mismatches:

@@ -30,10 +30,10 @@ MAY_BE_LOCAL = WALKING | {pipelines.READS, pipelines.PRESENT}
 """The names of the reads that a server may have to answer from its own state."""
 BARRIER: Command = pipelines.pack((), reads=True)
 """
-The read barrier: an empty read.
+The read barrier: an empty read, which finds out how far the replicated log has advanced.
 
-Its answer names a link. The state after that link includes every write that was acknowledged before
-the barrier was submitted.
+Its answer gives the number of a log entry. The state after that entry includes every write that was
+acknowledged before the barrier was submitted.
 """
 ORDER_SECONDS = 60.0
 """How long the sorted keys of a database stay cached after the last SCAN."""
@@ -41,13 +41,15 @@ ORDER_SECONDS = 60.0
 
 class LongReads:
     """
-    Answers long reads from this server's own state, in time slices or a thread, even on a follower.
+    Answers long reads from this server's own state, even if the server is a follower.
 
-    First the server submits a read barrier, and waits until it has applied the link that the answer
-    names. Its state then includes every write that was acknowledged before the long read arrived,
-    so the read is linearizable. Raft calls this a read index (Ongaro, Consensus, 2014, 6.4).
+    First the server submits a *read barrier*: an empty read, whose answer says how far the
+    replicated log has advanced. The server waits until it has applied the log up to that point. Its
+    state then includes every write that was acknowledged before the long read arrived, so the read
+    is linearizable. Raft calls this a read index (Ongaro, Consensus, 2014, 6.4).
 
-    States are immutable, so the read keeps using the same state while further links are applied.
+    The read then runs in short time slices or in a thread. States are immutable, so the read keeps
+    using the same state while further log entries are applied.
     """
 
     def __init__(
@@ -59,10 +61,13 @@ class LongReads:
         change_log: ChangeLog,
     ) -> None:
         """
-        Read from *replica*. *after_barrier* submits the read barrier that precedes each read.
+        Prepare to read from the state of *replica*.
 
-        *change_log* reports which keys are written, so that the cached order of keys for SCAN stays
-        up to date.
+        *after_barrier* is called before each read. It calls back once *replica* has applied every
+        write that was acknowledged so far.
+
+        *change_log* reports which keys are written, so that the sorted keys that are cached for
+        SCAN stay up to date.
         """
         self._replica = replica
         self._after_barrier = after_barrier
@@ -72,14 +77,15 @@ class LongReads:
         self._orders: dict[int, ScanOrder] = {}
         """The order of the keys in each database that is being scanned."""
         self._drop_timer = Timeout()
-        """The timer that drops the cached orders after ORDER_SECONDS without a SCAN."""
+        """The timer that drops the cache of sorted keys after ORDER_SECONDS without a SCAN."""
 
     def takes(self, command: Command) -> bool:
         """
-        Tell whether *command* is always answered here: it reads all keys, or begins a WATCH.
+        Tell whether *command* must always be answered from this server's own state.
 
-        A WATCH must see the state between two links. A read that is put into the replicated log
-        would see the state in the middle of a link.
+        That is true of commands that visit all keys. It is also true of the read that starts a
+        WATCH, which must see the state between two entries of the replicated log. If that read went
+        through the log, it could see a state in which an entry is only partly applied.
         """
         if command[0] == pipelines.PRESENT:
             return self._replica.newest_machine.is_built_in
@@ -94,9 +100,10 @@ class LongReads:
         self, command: Command, on_outcome: OnOutcome, *, is_quick: bool
     ) -> Callable[[], None]:
         """
-        Run *command* after a read barrier, and return a function that cancels it.
+        Run *command* once this server has applied every write that was acknowledged so far.
 
-        If *is_quick* is true, the command runs in one step instead of in time slices.
+        Return a function that cancels the command. If *is_quick* is true, the command runs in one
+        step instead of in time slices.
         """
         cancel: Callable[[], None]
 

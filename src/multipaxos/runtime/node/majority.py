@@ -10,11 +10,13 @@ ASKING_SECONDS = 3.0
 """How long a server probes the other members before it concludes that it is alone."""
 ASKED_LATELY_SECONDS = 10.0
 """
-How long a wait for the other members stays valid. A later request to recover starts a new one.
+How long one round of listening for the other members is reused by repeated requests to recover.
+
+A request that comes more than this long after the round began starts a new round.
 """
 
 STILL_ASKING = "it asks the other members first"
-"""The start of the refusal from a server that does not yet know whether it is alone."""
+"""The first words of the error that a server gives while it is still looking for other members."""
 
 
 class CannotGoOnError(Exception):
@@ -35,7 +37,7 @@ class MajorityCheck:
         last_heard: Mapping[PeerID, float],
         seconds: Callable[[], float],
     ) -> None:
-        """Check for *replica*. *last_heard* has the time of each peer's last message."""
+        """Prepare the check. *last_heard* holds the time of each peer's last message."""
         self._replica = replica
         self._last_heard = last_heard
         self._seconds = seconds
@@ -43,7 +45,12 @@ class MajorityCheck:
         """When :meth:`check_gone` began to wait."""
 
     def check_gone(self) -> None:
-        """Raise CannotGoOnError if a quorum is still heard, or has not had time to be heard."""
+        """
+        Raise CannotGoOnError unless the majority is gone.
+
+        The error is raised if enough members for a quorum are still sending messages. It is also
+        raised if this server has not yet listened long enough to know.
+        """
         replica = self._replica
         now = self._seconds()
         if now - self._asked_at > ASKED_LATELY_SECONDS:
@@ -55,7 +62,7 @@ class MajorityCheck:
             and (uid == replica.uid or self._last_heard.get(uid, -inf) > self._asked_at)
         ]
         if replica.quorums.can_decide(there):
-            # Start afresh next time: they may be gone by then.
+            # Make the next call listen afresh, because these members may be gone by then.
             self._asked_at = -inf
             raise CannotGoOnError(
                 f"{', '.join(sorted(there))} answer, which is enough of "

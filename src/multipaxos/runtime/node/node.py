@@ -1,5 +1,5 @@
 """
-One member of the cluster: the protocol, its driver, its peers and its requests.
+One server of the cluster: connects the consensus protocol to the disk, the peers and the clients.
 
 The *chain* is the replicated log, and a *link* is one of its entries. A server is *cut off* if no
 majority answers it, or if it stays behind; see :mod:`.contact`.
@@ -69,7 +69,11 @@ if TYPE_CHECKING:
 PROBE_SECONDS = 60.0
 """A server that has saved nothing for this long saves its state again, to test its disk."""
 POLLS_PER_ALARM_CHECK = 10
-"""Alarms are checked only at every tenth poll, because that needs calls to the file system."""
+"""
+The number of periodic health checks (polls) between two checks of the alarms.
+
+The alarms are checked less often because checking them needs calls to the file system.
+"""
 
 FAULT = "there is a bug in the program, shown in the log; please report it"
 """The reason that a server gives when an exception stops it."""
@@ -77,9 +81,9 @@ FAULT = "there is a bug in the program, shown in the log; please report it"
 
 class Node:
     """
-    Wires the protocol to its disk, clock and peers, and answers questions about them.
+    Connects the consensus protocol to the disk, clock and peers, and reports the server's status.
 
-    It also polls its own health about once a second. A node that was stopped cannot be started
+    A node also checks its own health about once a second. A node that was stopped cannot be started
     again.
     """
 
@@ -100,8 +104,9 @@ class Node:
         """
         Put the parts together; nothing happens before :meth:`start`.
 
-        *observer* writes the trace. If the server has metrics, *watching* passes the driver's
-        events to both the trace and the metrics; otherwise it is None.
+        *observer* writes the trace, a record of the protocol's events. The argument *watching* is
+        None unless the server has metrics. In that case it is a second observer, which passes each
+        event to both the trace and the metrics.
 
         *on_halt* receives the reason if the server stops by itself. *tell* receives warnings for
         the operator.
@@ -115,7 +120,7 @@ class Node:
         self.observer = observer
         self.clock = clock
         self.reactor = reactor
-        # The chain and link of each peer when its first message arrived.
+        # For each peer, the id of its replicated log and the entry number in its first message.
         self.first_heard_at: dict[str, Position] = {}
         self.tell = tell
         self.is_plain = SHORTCUTS in options.without  # As with --plain: no optimizations.
@@ -127,7 +132,7 @@ class Node:
         self.messenger = PeerMessenger(
             self.config,
             options.uid,
-            lambda *_: None,  # There is no driver yet.
+            lambda *_: None,  # A placeholder: the real message handler is set below.
             self.observer.datagram_refused,
             position=lambda: (replica.chain_id, replica.instance),
             ask=self._ask_where,
@@ -151,7 +156,7 @@ class Node:
             else None
         )
         self.certificate = certificate
-        # Let the protocol create events only if something observes them, because that takes time.
+        # Creating event objects takes time, so the protocol does it only if they are observed.
         if watching is None and observer.sinks:
             watching = observer
         replica.is_watched = watching is not None
@@ -200,7 +205,11 @@ class Node:
         self._started_at: float | None = None
 
     def _make_driver(self, host: Host, watching: Observer | None) -> Driver:
-        """Return a driver with the real disk, network and clock. The simulator overrides this."""
+        """
+        Return the driver that runs the protocol on the real disk, network and clock.
+
+        The simulator overrides this method.
+        """
         options = self.options
         return Driver(
             self.replica,
@@ -214,7 +223,8 @@ class Node:
                 self.replica,
                 run=os.urandom(6).hex(),
                 saves=self.storage.saves,
-                # A peer that could not connect pauses before it tries again.
+                # Over TCP, wait longer for the peers' answers: a peer that failed to connect while
+                # this server was down pauses before it tries again.
                 wait_seconds=self.config.settings.rejoin_seconds
                 + RETRY_SECONDS_MAX * (options.transport == "tcp"),
                 is_restored=options.is_restored,
@@ -276,13 +286,13 @@ class Node:
         self.observer.close()
 
     def halt_for(self, error: BaseException | None) -> None:
-        """Halt after an unexpected *error*: it may have left an event half done."""
+        """Halt the server, because the unexpected *error* may have left its state half updated."""
         self.driver.halt(OUT_OF_MEMORY if is_out_of_memory(error) else FAULT)
 
     def note_save(self, seconds: float) -> None:
         """Count a save that took *seconds*, and log it if it was slow."""
         is_slow = seconds > SLOW_SAVE_SECONDS and not (
-            # While a long link or message keeps a thread busy, a slow save is not the disk's fault.
+            # Do not blame the disk while a thread is busy with a large log entry or message.
             self.replica.is_applying or self.messenger.long_messages.seconds_left() > 0
         )
         self._saves[is_slow] += 1
@@ -292,21 +302,25 @@ class Node:
             self.driver.expect_long_save()
 
     def link_learned(self, link: Link) -> None:
-        """React to a decided *link*."""
+        """React to *link*, a newly decided entry of the replicated log."""
         if type(link) is Updates:
             for update in link.updates:
                 if update.command[0] == TRANSACTION:
                     self.transaction_learned(update)
         elif type(link) is NewMaster:
-            # The timer still shows what is left of the previous master's lease, because the driver
-            # has not yet restarted it for the new master.
+            # Log the master, and pass on how much of the previous master's lease was left. The
+            # lease timer still shows that time, because it has not been restarted yet.
             self.log.report_chain(lease_seconds=self.driver.seconds_left(Timer.FOREIGN_LEASE))
 
     def transaction_learned(self, update: Update) -> None:
         """React to a decided transaction, such as a script's writes. Does nothing by default."""
 
     def found_cut_off(self, reason: str) -> None:
-        """React to each poll that finds this server cut off. Does nothing by default."""
+        """
+        React to a health check that has found this server cut off from the cluster.
+
+        This is called after every such check. It does nothing by default.
+        """
 
     def close_ports(self) -> None:
         """Disconnect all clients: the server is stopping. Does nothing by default."""
@@ -315,7 +329,7 @@ class Node:
 
     @property
     def instance(self) -> int:
-        """The number of the link that is being decided."""
+        """The number of the log entry that is being decided."""
         return self.replica.instance
 
     @property
@@ -335,7 +349,7 @@ class Node:
 
     def stale_steps(self, command: Command) -> Steps[Chosen] | None:
         """
-        Return a generator that reads *command* from this server's own state, a piece at a time.
+        Return a generator that runs the read *command* on this server's own state, in short steps.
 
         Return None if *command* is quick, or if the server has no state yet. The caller then uses
         :meth:`read_stale`.
@@ -397,10 +411,10 @@ class Node:
 
     def go_on_alone(self, chain_id: str) -> str:
         """
-        Begin a new chain with this server as its only member, and return the new chain's id.
+        Start a new replicated log with this server as its only member, and return the log's id.
 
-        Raises CannotGoOnError unless *chain_id* names this server's current chain, and a majority
-        of that chain's members is unreachable.
+        *chain_id* must be the id of this server's current log, and a majority of the current
+        members must be unreachable. Otherwise this raises CannotGoOnError.
         """
         replica = self.replica
         if not replica.chain_id or chain_id != replica.chain_id:
@@ -436,7 +450,7 @@ class Node:
         return None
 
     def history(self, count: int) -> str:
-        """Return the newest *count* stored links as JSON, or as many as fit in a reply."""
+        """Return the newest *count* stored log entries as JSON, or as many as fit in a reply."""
         self.driver.wait_for_save()
         return status.history(self._newest_links, count)
 
@@ -505,7 +519,12 @@ class Node:
         self._poll_timer.set(self.reactor, seconds, self._poll)
 
     def _check_disk(self) -> None:
-        """Detect lost files and a dead disk, and continue writing a checkpoint, even when idle."""
+        """
+        Check that the state files still exist and that the disk still works.
+
+        To test the disk, an idle server saves its state again from time to time. It also saves
+        while a checkpoint is unfinished, because each save writes another part of the checkpoint.
+        """
         if self.driver.is_saving or self.driver.halted:
             return
         try:
@@ -549,7 +568,7 @@ class Node:
 
     def _prepare(self, long: Envelope) -> None:
         """
-        Parse and measure the requests in the message *long*, so that the event loop need not.
+        Parse and measure the requests in a long message, to spare the event loop that work.
 
         This runs in the thread that has decoded the message.
         """
@@ -571,9 +590,11 @@ class Node:
 
     def _greeted(self, envelope: Envelope) -> None:
         """
-        Record the sender's position, and its clock or release if *envelope* has them.
+        Record what *envelope* reveals about its sender.
 
-        This is called for a peer's first message, for each probe, and for each answer to a probe.
+        That is the sender's position in the replicated log and, for some messages, its clock
+        reading or software release. This method is called for a peer's first message, for each
+        probe (``WhereAreYou``), and for each answer to a probe (``IAmAt``).
         """
         sender, message = envelope.sender, envelope.message
         self.first_heard_at.setdefault(sender, (envelope.chain_id, envelope.instance))
@@ -581,8 +602,8 @@ class Node:
             self.contact.hear(envelope)
             self.health.heard(envelope, message.clock)
         elif isinstance(message, WhereAreYou):
-            # Only a probe tells a peer's true release. A peer that is configured with
-            # ``hold_version``, to delay an upgrade, claims an older release in its answers.
+            # Take the peer's software release from its probes, and not from its answers. A peer
+            # that uses ``hold_version`` to delay an upgrade claims an older release in its answers.
             self.log.report_peer_release(sender, message.release)
 
     def _ask_where(self, uid: PeerID) -> None:
@@ -592,7 +613,7 @@ class Node:
         self.driver.run(self.replica.ask_around)
 
     def _newest_links(self, count: int) -> list[DecidedLink]:
-        # Include unsaved links: a client may already know of a decided link that this server will
-        # save only together with its next Paxos vote.
+        # Include the log entries that are decided but not saved yet, because a client may already
+        # know of them. This server saves them only with its next Paxos vote.
         links = [*self.storage.history(count), *self.replica.unsaved_links]
         return links[max(0, len(links) - min(count, self.config.history_max)) :]

@@ -34,22 +34,26 @@ def release() -> str:
 
 class OperatorLog:
     """
-    Logs events, and changes of the server's situation.
+    Logs events, and changes in the server's situation.
 
-    To notice changes, it remembers the chain, the members, the master and so on as they were last
-    logged, and compares them with the present ones. Using trace events instead would slow every
+    To notice a change, it compares the current members, master and so on with those that it last
+    logged. It does not subscribe to the protocol's trace events, because that would slow down every
     write.
     """
 
     def __init__(self, replica: BaseReplicatedValue, seconds: Callable[[], float]) -> None:
-        """Log for *replica*; the clock *seconds* limits the rate."""
+        """Log on behalf of *replica*. *seconds* returns the current time, for rate limiting."""
         self._replica = replica
         self._seconds = seconds
         self._chain = ""
         self._charter: Charter | None = None
         self._master: str | None = None
         self._readiness: str | None = None
-        """Why the server was not ready, without numbers. Empty if it was ready; None at first."""
+        """
+        The last logged reason why the server was not ready, with any numbers removed from the text.
+
+        It is empty if the server was ready, and None before the first report.
+        """
         self._alarms: set[str] = set()
         self._releases: dict[str, int] = {}
         self._slow_logged_at = -inf
@@ -57,7 +61,7 @@ class OperatorLog:
         """The number of slow saves since the last one that was logged."""
 
     def note(self, event: str, text: str, **fields: object) -> None:
-        """Log *text* after the server's name. JSON logs also get *event* and *fields*."""
+        """Log *text*, prefixed with the server's name. JSON logs also get *event* and *fields*."""
         self._log(logging.INFO, event, text, fields)
 
     def alert(self, event: str, text: str, **fields: object) -> None:
@@ -65,7 +69,11 @@ class OperatorLog:
         self._log(logging.WARNING, event, text, fields)
 
     def started(self, *, has_crashed: bool = False) -> None:
-        """Log the start, whether it follows a crash, and the chain and members that were loaded."""
+        """
+        Log that the server has started, and describe the state that it has loaded.
+
+        If *has_crashed* is true, also log that the previous run ended in a crash.
+        """
         holding = ", and holds the chain at its version" * self._replica.holds_version
         self.note("start", f"starts with release {release()}{holding}", release=release())
         if has_crashed:
@@ -78,9 +86,9 @@ class OperatorLog:
 
     def report_chain(self, *, lease_seconds: float | None = None) -> None:
         """
-        Log a new chain or master, and changes of the members and rules.
+        Log any change of the master, the members, the cluster's rules or the replicated log's id.
 
-        If a link has just named a master, *lease_seconds* is what was left of the previous master's
+        Right after an election, *lease_seconds* is the time that remained of the previous master's
         lease.
         """
         replica = self._replica
@@ -97,8 +105,12 @@ class OperatorLog:
             self._log_master(lease_seconds)
 
     def report_readiness(self, why_not_ready: str | None) -> None:
-        """Log that the server takes part in decisions, or why it does not, if that has changed."""
-        # Compare the reasons without their link numbers, which change all the time.
+        """
+        Log any change in whether the server is ready to take part in decisions.
+
+        If the server is not ready, log the reason, and log again when the reason changes.
+        """
+        # Ignore numbers when comparing reasons, because log entry numbers change all the time.
         readiness = re.sub(r"\b\d+\b", "", why_not_ready or "")
         if readiness == self._readiness:
             return
@@ -110,7 +122,11 @@ class OperatorLog:
             log("not serving", f"does not take part: {why_not_ready}")
 
     def report_alarms(self, alarms: Mapping[str, str]) -> None:
-        """Log which *alarms* have begun or ended, but leave "not ready" to report_readiness."""
+        """
+        Log which *alarms* have begun or ended.
+
+        Skip the alarm for a server that is not ready, because :meth:`report_readiness` logs that.
+        """
         names = alarms.keys() - {"MultipaxosServerMissing"}
         for name in sorted(names - self._alarms):
             self.alert("alarm", f"{alarms[name]} ({name})", alarm=name)
@@ -120,9 +136,10 @@ class OperatorLog:
 
     def report_peer_release(self, uid: str, protocol: int) -> None:
         """
-        Log that the peer *uid* runs another release than before, judging by its *protocol*.
+        Log a message if the peer *uid* has switched to another software release.
 
-        Old releases do not log their own start, so this line may be the only record of the change.
+        The release is inferred from *protocol*, the peer's protocol version. Old releases do not
+        log their own start, so this message may be the only record of the change.
         """
         if protocol != self._releases.get(uid, RELEASE):
             self._releases[uid] = protocol
@@ -133,7 +150,11 @@ class OperatorLog:
             self.note("peer release", text, peer=uid, protocol=protocol)
 
     def stream_changed(self, uid: str, trouble: str | None) -> None:
-        """Log that TCP to the running peer *uid* fails with *trouble*, or works again if None."""
+        """
+        Log that the peer *uid* is running but cannot be reached by TCP.
+
+        *trouble* describes the failure. If it is None, log that TCP works again.
+        """
         if trouble is None:
             self.note("tcp open", f"reaches {uid} by TCP again", peer=uid)
         else:
@@ -172,9 +193,8 @@ class OperatorLog:
         if old == replica.uid:
             has_handed_over = replica.is_handing_over
         else:
-            # Assume a hand-over only if more than a moment of the old lease was left. A moment may
-            # be left even after an ordinary election, since other servers may see it expire
-            # earlier.
+            # Time left on the old lease suggests a hand-over. But allow a small margin: even before
+            # an ordinary election, other servers may see the lease expire earlier than we do.
             has_handed_over = lease_seconds > replica.settings.renewal_head_start_seconds / 2
         return f"{old} handed over" if has_handed_over else f"{old} did not renew its lease in time"
 

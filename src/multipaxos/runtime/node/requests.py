@@ -31,9 +31,9 @@ from multipaxos.thresholds import GATHERED_MAX
 from multipaxos.trace.events import TraceObserver
 
 FULL_QUEUE_POLL_SECONDS = 0.002
-"""How often the server checks whether the protocol's queue takes requests again."""
+"""The seconds to wait before checking whether the protocol's full request queue has room again."""
 BARRIER_POLL_SECONDS = 0.005
-"""The interval at which a waiting read checks whether this server has caught up far enough."""
+"""The seconds between checks of whether this server has applied a log entry that it waits for."""
 
 ABANDONED = Unknown(reason="the client stopped waiting before the answer came")
 
@@ -42,17 +42,17 @@ class Requests:
     """
     Takes the requests of a server's clients, and calls back with the outcome of each.
 
-    Each request must first pass :class:`Admission`. Those that are admitted in one turn of the
-    reactor go to the protocol as one event. This class implements the front end's interface
-    :class:`~multipaxos.front_end.requests.interface.Requests`.
+    Each request must first pass :class:`Admission`. The requests that are admitted in one iteration
+    of the event loop go to the protocol as one batch. This class implements the front end's
+    interface :class:`~multipaxos.front_end.requests.interface.Requests`.
     """
 
     driver: Driver
     """
-    The driver that runs the protocol. The node sets this attribute before the first request.
+    The object that runs the protocol. This attribute must be set before the first request arrives.
 
-    It cannot be passed to the constructor, because the driver is built with this object's
-    :meth:`answer`.
+    The driver cannot be passed to the constructor: it is created after this object, because it
+    needs this object's :meth:`answer` method.
     """
 
     def __init__(
@@ -67,16 +67,23 @@ class Requests:
         stopwatch: Callable[[], float] = lambda: 0.0,
     ) -> None:
         """
-        Pass requests to *replica*.
+        Prepare to pass requests to *replica*.
 
-        *stopwatch* returns the time, and is used to limit how long a request's cost is estimated.
-        The *trace* records requests as the protocol sees them, so commands that were combined into
-        one request appear as one call.
+        *stopwatch* returns the current time. It is used to limit the time spent on estimating the
+        cost of a request.
+
+        *trace* records the requests as the protocol sees them. If several commands were combined
+        into one request, they appear in the trace as one call.
         """
         self.on_ready: Callable[[], None] = lambda: None
         self.write_history = replica.write_history = WriteHistory(forgotten=replica.instance - 1)
         self.barriers = Submitter("look", self, clock)
-        """Submits read barriers: empty reads that wait for all writes acknowledged so far."""
+        """
+        The submitter of read barriers.
+
+        A barrier is an empty read. It completes once this server has applied every write that was
+        acknowledged before the barrier was submitted.
+        """
         self.long_reads = LongReads(replica, self.after_barrier, slices, clock, change_log)
         self.admission = Admission(
             replica,
@@ -110,7 +117,11 @@ class Requests:
         will_flush: bool = False,
         on_overdue: OnOutcome | None = None,  # noqa: ARG002 - a server never gives up
     ) -> None:
-        """Have *command* applied once, and call *on_outcome* with its outcome, perhaps at once."""
+        """
+        Submit *command*, so that it is applied exactly once, and pass its outcome to *on_outcome*.
+
+        The callback may be called before this method returns.
+        """
         self._waiting.setdefault(request_id, []).append(on_outcome)
         if self._trace is not None:
             self._traced[request_id] = command
@@ -120,14 +131,14 @@ class Requests:
             self.flush()
         elif self._gathered and not (will_flush or self._is_planned):
             self._is_planned = True
-            # The next turn begins at once, so a lone request does not wait for others to join it.
+            # Flush without delay, so that a lone request does not wait for others to join it.
             self._clock.callLater(0, self._flush_as_planned)
 
     def flush(self) -> None:
         """
-        Hand the gathered requests to the protocol, unless a save is running.
+        Hand the gathered requests to the protocol, unless the state is being saved to disk.
 
-        After the save, :meth:`resume` hands them over.
+        In that case, :meth:`resume` hands the requests over when the save has finished.
         """
         if self.driver.is_saving or not self._gathered:
             return
@@ -135,15 +146,24 @@ class Requests:
         self.driver.run(self._replica.propose_updates, requests)
 
     def resume(self) -> None:
-        """Submit the requests that have piled up here and in the front end during a busy time."""
+        """
+        Submit the requests that piled up while the protocol could not accept any.
+
+        Some of them wait in this object, and some in the front end, which serves the clients.
+        """
         self.on_ready()
         self.flush()
 
     def is_ready(self, *, for_reads: bool) -> bool:
-        """Tell whether more requests can go to the protocol now; if not, call *on_ready* later."""
+        """
+        Tell whether the protocol can accept more requests now.
+
+        If it cannot, this object calls its ``on_ready`` callback when it is time to try again.
+        """
         replica = self._replica
         if for_reads and replica.lease is not None:
-            return True  # A master's reads need neither a save nor a place in the queue.
+            # The master can always accept a read, which is neither queued nor saved to disk.
+            return True
         if len(replica.queue) + len(self._gathered) >= replica.queue_max:
             self._poll.set(self._clock, FULL_QUEUE_POLL_SECONDS, self.resume)
             return False
@@ -151,9 +171,9 @@ class Requests:
 
     def after_barrier(self, on_outcome: OnOutcome) -> Callable[[], None]:
         """
-        Call *on_outcome* once this server's state has every write that was acknowledged so far.
+        Call *on_outcome* once this server has applied every write that was acknowledged so far.
 
-        Return a function that cancels that.
+        Return a function that cancels the wait.
         """
         return self.barriers.submit(BARRIER, on_outcome)
 
@@ -166,9 +186,9 @@ class Requests:
 
     def forget(self, request_id: RequestID, on_outcome: OnOutcome) -> None:
         """
-        Cancel the callback *on_outcome*.
+        Cancel *on_outcome*, a callback that waits for the request with *request_id*.
 
-        If the protocol already has the request, it is still applied.
+        If that request has already been handed to the protocol, it will still be applied.
         """
         waiting = self._waiting.get(request_id, [])
         if on_outcome in waiting:
@@ -187,7 +207,11 @@ class Requests:
         self.driver.run(self._replica.withdraw_update, request_id)
 
     def take_back(self, request_id: RequestID, *, is_shared: bool) -> bool:  # noqa: ARG002 - for a proxy
-        """Return False: only a proxy can take a request back, before it has reached a server."""
+        """
+        Return False, because a server cannot take a request back.
+
+        Only a proxy can do that, and only with a request that has not reached a server yet.
+        """
         return False
 
     def revoke(self, request_id: RequestID, since: int) -> None:
@@ -226,7 +250,7 @@ class Requests:
         self.admission.end(request_id)
         if self._traced:
             self._trace_return(request_id, outcome)
-        # Nobody waits if the client went away.
+        # There may be no callback left to call, if the client has gone away.
         for on_outcome in self._waiting.pop(request_id, ()):
             on_outcome(outcome)
 
@@ -239,7 +263,8 @@ class Submitter:
     """
     Submits the server's own requests, as if the server were a client.
 
-    It reports an outcome only once this server's state includes the link that the outcome names.
+    The outcome of a successful request includes the number of a log entry. Such an outcome is
+    reported only after this server has applied that entry.
     """
 
     def __init__(self, name: str, requests: Requests, clock: Scheduler) -> None:
@@ -251,7 +276,11 @@ class Submitter:
         self._unanswered: set[RequestID] = set()
 
     def submit(self, command: Command, on_outcome: Callable[[Outcome], None]) -> Callable[[], None]:
-        """Submit *command*, and call *on_outcome* later. Return a function that cancels that."""
+        """
+        Submit *command*, and pass its outcome to *on_outcome* later.
+
+        Return a function that cancels the request.
+        """
         request_id, later = RequestID(self.client, next(self._numbers)), Timeout()
         self._unanswered.add(request_id)
 
@@ -266,7 +295,8 @@ class Submitter:
             if driver.halted:
                 return
             if isinstance(outcome, Chosen) and driver.replica.instance <= outcome.link:
-                # A peer answered with a link that has not arrived here yet.
+                # The outcome came from a peer, and refers to a log entry that this server has not
+                # applied yet. Check again shortly.
                 later.set(self._clock, BARRIER_POLL_SECONDS, partial(tell_when_applied, outcome))
             else:
                 on_outcome(outcome)

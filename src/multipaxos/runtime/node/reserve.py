@@ -34,17 +34,23 @@ ALL = 1.0
 """The share of the reserve for a worker's write."""
 RESERVE_MIB_MIN = 64
 """
-The minimum size of the reserve, in MiB. With a larger quota, the reserve equals the quota.
+The minimum size of the reserve, in MiB.
 
-A small quota needs a reserve larger than itself. Workers finish a short queue before any of their
-stored results expire, so all those results must fit at once.
+The reserve is as large as the quota (the state's size limit), but never smaller than this minimum.
+A small quota needs a larger reserve because workers finish a short queue before any of their stored
+results expire, so all those results must fit at once.
 """
 
 
 def share_of(
     before: State, after: Selection, commands: Sequence[Command], keys: Sequence[str]
 ) -> float:
-    """Return the share of the reserve that *commands* may use, given what they did to *keys*."""
+    """
+    Return the fraction of the reserve that *commands* may use.
+
+    The fraction depends on how a dry run of the commands changed *keys*. *before* is the state
+    before the dry run, and *after* shows the keys after it.
+    """
     stage, movement = stage_in(before, after, commands, keys), movement_in(before, after, keys)
     if stage in (Stage.UNDER_WAY, Stage.RESULT) or movement is Movement.PASSES_ON:
         return ALL
@@ -55,15 +61,16 @@ def with_reserve(
     machine: StateMachine, request: Command, shares: Sequence[float], quota_mib: int
 ) -> Command:
     """
-    Return *request* with an argument added to each write: by how much it may exceed the quota.
+    Return *request*, with each write marked with the number of bytes allowed beyond the size limit.
 
-    If *request* is a pipeline, *shares* has one fraction of the reserve for each of its commands.
-    Otherwise *shares* has a single fraction.
+    That number is a fraction of the reserve. If *request* is a pipeline, *shares* holds one
+    fraction for each of its commands. Otherwise *shares* holds a single fraction.
     """
     if not (any(shares) and quota_mib and machine.version >= EIGHTH_VERSION):
         return request
     reserve = max(quota_mib, RESERVE_MIB_MIN) * MIB
-    # A transaction has only one share, which its first write carries for all of its commands.
+    # For a transaction, `shares` holds a single fraction. Only the first write is marked with it,
+    # but it applies to the whole transaction.
     left, is_pipeline = iter(shares), request[0] == PIPELINE
     keyed = cast("KeyedMachine", inner(machine))
 

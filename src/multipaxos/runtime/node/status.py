@@ -25,10 +25,12 @@ from multipaxos.runtime.peers.address_book import Position
 from multipaxos.trace import plain, quoted
 
 HISTORY_BYTES_MAX = 16 * 2**20
-"""The size limit of a history reply."""
+"""The maximum size, in bytes, of a reply that lists the latest log entries."""
 HISTORY_LINKS_AT_FIRST = 256
 """
-How many links are loaded first for a history reply. More follow only if these are small enough.
+The number of log entries that are loaded in the first attempt to build a history reply.
+
+If more were requested, and the reply is still within its size limit, more are loaded.
 """
 WAITS_TO_BE_ADDED = "waits to be added"
 NOT_A_MEMBER_YET = "it is not a member of the cluster yet"
@@ -55,8 +57,9 @@ def addresses(
     """
     Return each server's addresses.
 
-    The addresses that the chain has recorded for a member override the configured ones, but only if
-    messages really go to the recorded peer address. *peer_in_use* returns where they go.
+    They come from *config*, or from *charter*, the replicated record of the cluster's members. For
+    a server that is listed in both, the charter wins only if its peer address is the one in use.
+    ``peer_in_use(uid)`` returns the address to which messages for that server are actually sent.
     """
     found = {uid: Addresses(peer=at.peer, client=at.client) for uid, at in config.servers.items()}
     for member in () if charter is None else charter.members:
@@ -144,10 +147,10 @@ def of_charter(charter: Charter | None, addresses: Mapping[PeerID, Addresses]) -
 
 def is_dismissed(replica: BaseReplicatedValue) -> bool:
     """
-    Tell whether the server is not a member, or its chain was replaced.
+    Tell whether the server is not a member of the cluster, or holds a log that has been replaced.
 
-    Such a server must show no data. Nobody updates its users' file, so it may still accept revoked
-    passwords.
+    Such a server must not reveal any data: nobody updates its file of user accounts any more, so
+    the server may still accept revoked passwords.
     """
     return replica.is_outsider or replica.superseded_by is not None
 
@@ -168,7 +171,11 @@ def phase(replica: BaseReplicatedValue) -> str:
 
 
 def _is_turned_away(replica: BaseReplicatedValue) -> bool:
-    """Tell whether the server has yet to join, and no member that has answered lists it."""
+    """
+    Tell whether the server has not joined the cluster yet, and is being turned away.
+
+    It is turned away if some members have answered it, and none of them lists it as a voter.
+    """
     answers = [at for at in replica.whereabouts.values() if at.founding is not None]
     is_unlisted = bool(answers) and all(at.turns_away(replica.uid) for at in answers)
     return is_unlisted and not replica.chain_id
@@ -182,7 +189,8 @@ def why_not_ready(
     """
     Describe what the server is waiting for; return None if it is ready.
 
-    *first_heard_at* has each peer's chain and link at its first message since this server started.
+    *first_heard_at* maps each peer to the position (log id and entry number) that the peer reported
+    in the first message that this server process received from it.
     """
     why_not = _why_not_voting(replica) or why_not_in_touch
     if why_not is not None:
@@ -214,11 +222,13 @@ def _why_not_voting(replica: BaseReplicatedValue) -> str | None:
 
 def _link_of_others(replica: BaseReplicatedValue, first_heard_at: Mapping[PeerID, Position]) -> int:
     """
-    Return the link that this server must reach before another server can safely be stopped.
+    Return the number of the log entry that this server must reach to count as caught up.
 
-    That is the highest link that a peer has reported in its first message since this server
-    started. Once a majority has reported, all links that were decided before the start lie below
-    it, because any two majorities intersect.
+    Until this server has caught up, it is not safe to stop another server.
+
+    Each peer reports an entry number in the first message that this server process receives from
+    it. The result is the highest of those numbers. Once a majority has reported, every entry that
+    was decided before this process started has a lower number, because any two majorities overlap.
     """
     links = (link for chain, link in first_heard_at.values() if chain == replica.chain_id)
     return max(links, default=0)
@@ -242,10 +252,10 @@ def _value(replica: BaseReplicatedValue) -> str:
 
 def history(newest: Callable[[int], Sequence[DecidedLink]], count: int) -> str:
     """
-    Return the latest links as JSON, each with its number and its content in the trace's form.
+    Return the latest log entries as JSON: the number and the content of each.
 
-    ``newest(n)`` loads the latest n links. Return at most *count* links, and fewer if they would
-    exceed HISTORY_BYTES_MAX.
+    The content has the same format as in a trace file. ``newest(n)`` loads the latest n entries.
+    At most *count* entries are returned, and fewer if their size would exceed HISTORY_BYTES_MAX.
     """
     asked = min(count, HISTORY_LINKS_AT_FIRST)
     while True:

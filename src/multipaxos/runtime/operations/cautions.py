@@ -12,7 +12,9 @@ from multipaxos.runtime.peers.resolver import look_up_own
 
 def why_unreachable(config: Config, uid: str) -> str | None:
     """
-    Say why servers on other machines cannot reach *uid*; None if they can, or if there are none.
+    Say why servers on other machines cannot reach the server *uid*.
+
+    Return None if they can reach it, or if all servers run on this machine.
 
     On Debian and its derivatives, /etc/hosts maps the machine's own name to 127.0.1.1. A server
     that listens there starts normally, but no peer can reach it and no cluster forms.

@@ -18,6 +18,7 @@ def exit_at_the_latest() -> None:
     or signal handler can delay it. The traceback that it prints goes to /dev/null, because writing
     to a full pipe would block.
     """
-    with suppress(OSError, RuntimeError):  # The system has no descriptor or thread left.
+    # If the system has run out of file descriptors or threads, go on without the watchdog.
+    with suppress(OSError, RuntimeError):
         nowhere = os.open(os.devnull, os.O_WRONLY)
         faulthandler.dump_traceback_later(EXIT_SECONDS_MAX, file=nowhere, exit=True)

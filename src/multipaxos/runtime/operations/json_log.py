@@ -1,7 +1,8 @@
 """
 A server's output as JSON lines, for log collectors.
 
-It has the same text as the normal output, on the same streams, plus the trace's fields.
+The JSON lines contain the same text as the normal output, and go to the same streams. A line that
+reports a trace event also contains the fields of that event.
 """
 
 import io
@@ -19,7 +20,7 @@ from multipaxos.trace import TraceEvent
 from multipaxos.trace.console import HIDDEN, line_of
 
 MESSAGE = "message"
-"""The event name of a line that has only text."""
+"""The value of the "event" field in a log line that holds plain text and no specific event."""
 LEVELS = {
     "sent": "debug",
     "delivered": "debug",
@@ -37,7 +38,7 @@ LEVELS = {
 def line_of_json(
     server: str, level: str, event: str, text: str, fields: Mapping[str, object]
 ) -> str:
-    """Return a log line for an *event* of that kind, described by *text*."""
+    """Return one line of the JSON log. *event* is the kind of event, and *text* describes it."""
     head = {
         "time": datetime.now(UTC).isoformat(timespec="microseconds"),
         "level": level,
@@ -58,7 +59,7 @@ class JsonLines(io.TextIOBase):
     """A text stream that wraps everything written to it in JSON objects."""
 
     def __init__(self, stream: TextIO, *, server: str, level: str) -> None:
-        """Write the output of *server* to *stream*, with *level* as the default."""
+        """Write the output of *server* to *stream*. *level* is the default log level."""
         super().__init__()
         self._stream = stream
         self._server = server
@@ -114,10 +115,15 @@ class JsonLines(io.TextIOBase):
 
 
 class JsonConsole:
-    """Replaces :class:`~multipaxos.trace.ConsoleSink` after :func:`speak_json`."""
+    """
+    Logs trace events as JSON lines.
+
+    It is used in place of :class:`~multipaxos.trace.ConsoleSink` once :func:`speak_json` has
+    switched the output to JSON.
+    """
 
     def __init__(self, lines: JsonLines) -> None:
-        """Write to *lines*."""
+        """Use the stream *lines* for all output."""
         self._lines = lines
         self.console = Console(file=io.StringIO())
 

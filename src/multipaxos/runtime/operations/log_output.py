@@ -1,10 +1,12 @@
 """
 Output that never blocks the program.
 
-A write to a paused terminal, a hung log collector or a busy disk can block indefinitely. Polling
-for free space first does not help: another process may fill that space, and a disk always reports
-ready. Nor does O_NONBLOCK: the flag affects every process that shares the open file, and makes
-their writes fail. So a dedicated thread does the writing.
+A write to a paused terminal, a hung log collector or a busy disk can block indefinitely, so a
+dedicated thread does the writing.
+
+Polling for free space before each write would not help: another process may fill that space, and a
+file on disk is always reported as writable. O_NONBLOCK would not help either: the flag affects
+every process that shares the open file, and makes their writes fail.
 """
 
 import atexit
@@ -40,10 +42,11 @@ def free_output(line_of: Callable[[str], str] = "... {}\n".format) -> None:
     """
     Make writes to standard output and standard error non-blocking in this process.
 
-    *line_of* formats the notice that says how many lines were dropped.
-
     This covers everything that Python writes there: prints, warnings, logs and tracebacks. At exit,
     the process waits up to END_SECONDS_MAX for the output to drain.
+
+    If too much output piles up, the oldest lines are replaced by a notice that says how many were
+    dropped. *line_of* formats that notice.
     """
     old = (sys.stdout, sys.stderr)
     try:
@@ -176,11 +179,16 @@ class LogOutput(io.RawIOBase):
             return bytes(block)
 
     def _write_some(self, block: bytes) -> int:
-        """Write the start of *block*; return the number of bytes written or abandoned."""
+        """
+        Write as much of *block* as possible; return the number of bytes that the caller can drop.
+
+        If the write fails while the process is exiting, give up and return the length of *block*.
+        """
         try:
             written = os.write(self._descriptor, block)
         except BlockingIOError:
-            # Another process that shares the open file has made it non-blocking.
+            # Another process that shares the open file has made the file non-blocking. Wait for it
+            # to become writable; the caller then tries again.
             select.select([], [self._descriptor], [], PAUSE_SECONDS)
             return 0
         except OSError as error:
@@ -189,7 +197,11 @@ class LogOutput(io.RawIOBase):
         return written
 
     def _pause_or_give_up(self, error: OSError) -> bool:
-        """Pause before a retry; if the process is exiting, drop the buffer and return True."""
+        """
+        Handle a failed write, and return whether to give up.
+
+        If the process is exiting, empty the buffer and give up. Otherwise pause before the retry.
+        """
         if self._error is None:
             self._on_error(error)
         with self._changed:

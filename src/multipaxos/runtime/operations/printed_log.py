@@ -1,4 +1,4 @@
-"""Prints the operator's log of a stand-alone server, with the time of day."""
+"""Prints a stand-alone server's log messages for the operator, each with a timestamp."""
 
 import logging
 import sys

@@ -1,7 +1,7 @@
 """
-Reads a backup in the server's state directory, from which a new chain is started.
+Reads a backup file from the server's state directory, and starts a new replicated log from it.
 
-The *chain* is the replicated log. A restore always begins a new one.
+The replicated log is called the *chain*. A restore always begins a new chain.
 """
 
 import os
@@ -28,7 +28,7 @@ from multipaxos.system.memory import RESTORED_SHARE, memory_bytes
 
 
 def beginning_path(directory: Path, uid: str) -> Path:
-    """Return where in its state *directory* server *uid* looks for a backup to restore."""
+    """Return the path in *directory* at which the server *uid* looks for a backup to restore."""
     return directory / f"{uid}.backup"
 
 
@@ -49,11 +49,13 @@ def beginning_of(
     reader: BackupReader, machine: StateMachine, now_microseconds: int, *, is_held: bool = False
 ) -> Backup:
     """
-    Return the initial state of a new chain that is restored now from the backup in *reader*.
+    Read the backup from *reader*, and return the initial state of a new replicated log.
 
-    The state is upgraded to the newest version of *machine*. With *is_held*, it stays at the
-    backup's version instead. That works only for a built-in machine, and from version 3 on. Raises
-    BackupError.
+    Normally, the state is upgraded to the newest version of the state machine *machine*. If
+    *is_held* is true, the state keeps the version that it has in the backup. *is_held* is ignored
+    unless the state machine is a built-in one and the backup has version 3 or later.
+
+    Raises BackupError if the backup cannot be used.
     """
     header = reader.header
     check_machine(header, machine)
@@ -69,8 +71,9 @@ def beginning_of(
         quota_mib=header.rules.get("quota_mib", 0),
         held_at=header.version if is_held else None,
         taken=f"at {header.taken_at}, after link {header.link}",
-        # A client that retries a request from before the restore is told that its outcome is
-        # unknown: the old chain may have applied it, before or after the backup was taken.
+        # Because of `forgotten_before`, a client that retries a request from before the restore is
+        # told that the outcome is unknown. The old cluster may have applied that request, either
+        # before or after the backup was taken.
         snapshot=Snapshot(value=state, forgotten_before=instance, time=header.time),
     )
 
@@ -95,7 +98,7 @@ def state_of(entries: Iterable[Entry]) -> State:
 
 
 def check_machine(header: Header, machine: StateMachine) -> None:
-    """Raise BackupError unless *machine* can run the backup with this *header*."""
+    """Raise BackupError unless a backup with this *header* suits the state machine *machine*."""
     if header.machine != machine.kind:
         raise BackupError(
             f"it holds the state machine {header.machine}, and this server was started with "

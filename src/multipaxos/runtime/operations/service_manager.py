@@ -17,14 +17,15 @@ CHECK_SECONDS = 1.0
 """The longest interval between status checks."""
 CHECKS_PER_ALARM = 60
 """
-The number of status checks between two updates of the alarms in the status line.
+The number of status checks between two refreshes of the warnings in the status line.
 
-Updates are rare, because the numbers in the alarms' texts would change the line at every check.
+The warnings contain numbers that keep changing. They are refreshed rarely, so that the status line
+does not change at every check.
 """
 BEAT_SECONDS = 10.0
 """The longest interval between heartbeats."""
 BEATS_PER_WATCHDOG = 4
-"""Heartbeats per watchdog timeout."""
+"""The minimum number of heartbeats to send within the service manager's watchdog timeout."""
 EXTENSION = "EXTEND_TIMEOUT_USEC=60000000"
 """
 The message that extends the manager's start-up timeout to a minute from now.
@@ -37,10 +38,11 @@ class ServiceManager:
     """
     Reports the server's status to the service manager, if there is one.
 
-    The manager restarts a server whose event loop hangs. It must not restart one whose disk is
-    merely slow, which would then have to reload its whole state from that disk. So a thread sends
-    the heartbeats, provided that the loop has run since the last one or the server is waiting for
-    its disk.
+    The manager restarts a server that stops sending heartbeats. That should happen if the event
+    loop hangs. It must not happen if the disk is merely slow, because the server would then have to
+    reload its whole state from that disk. So a separate thread sends the heartbeats. It sends one
+    if the event loop has run since the previous heartbeat, or if the server is waiting for its
+    disk.
     """
 
     def __init__(
@@ -63,7 +65,7 @@ class ServiceManager:
         """The status line that was last sent."""
         self._alarms = ""
         self._checks = 0
-        """The number of checks since the server was last not ready."""
+        """The number of consecutive status checks that have found the server ready."""
         self._has_complained = False
         """Whether a failure to notify the manager has been logged."""
 

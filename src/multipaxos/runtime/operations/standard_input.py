@@ -1,7 +1,7 @@
 """
 Reads a server's standard input, which closes when the parent process exits.
 
-In tests and in the lab, each line of that input sets the network faults to inject.
+In tests and experiments, each line of that input tells the server which network faults to simulate.
 """
 
 import os
@@ -26,10 +26,12 @@ def heed_input(
     """
     Call *take* with each line of standard input, and *on_end* when the input closes.
 
-    If a line is invalid, *say* gets the error. All three are called in the thread of *reactor*.
+    If a line is invalid, call *say* with an error message. These three callbacks run in the thread
+    of *reactor*.
 
-    A separate thread does the reading. Twisted's StandardIO would make the open file non-blocking
-    for every process that shares it, as on a terminal, and would also close standard output.
+    A separate thread does the reading. Twisted's StandardIO is not used, because it would make the
+    input (a terminal, for example) non-blocking for every process that shares it. StandardIO would
+    also close standard output.
     """
 
     def read() -> None:
@@ -46,10 +48,10 @@ def heed_input(
 
 def lines_in(pieces: Iterable[bytes]) -> Iterator[bytes]:
     """
-    Yield the complete lines in *pieces*.
+    Yield the complete lines in *pieces*, the consecutive chunks of a byte stream.
 
-    A line above LINE_BYTES_MAX may be shortened, but stays above that limit, so it is still
-    refused.
+    Part of a line that is longer than LINE_BYTES_MAX may be dropped. What remains is still longer
+    than that limit, so :func:`take_line` will reject it.
     """
     rest = b""
     for piece in pieces:
@@ -58,7 +60,11 @@ def lines_in(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def take_line(line: bytes, take: Callable[[bytes], None], say: Callable[[str], object]) -> None:
-    """Pass *line* to *take*, which changes the faults. If it is invalid, report that to *say*."""
+    """
+    Call *take* with *line*, which specifies the network faults to simulate.
+
+    If the line is invalid, call *say* with an error message.
+    """
     if len(line) > LINE_BYTES_MAX:
         say(f"the faults were not changed: a line may have at most {LINE_BYTES_MAX} bytes")
         return

@@ -1,7 +1,8 @@
 """
-Tracks the other servers' addresses, from the chain, the configuration and their messages.
+Tracks the network addresses of the other servers.
 
-The *chain* is the replicated log, and a *link* is one of its entries.
+Addresses come from the configuration, from the replicated log, and from incoming messages. The
+replicated log is called the *chain*, and a *link* is one of its entries.
 """
 
 from collections.abc import Callable, Mapping
@@ -17,25 +18,31 @@ Position: TypeAlias = tuple[str, int]
 """The id of a server's chain, and the number of the link that the server is working on."""
 
 STRANGERS_MAX = 32
-"""How many strangers' addresses are kept, so that stray traffic cannot fill the memory."""
+"""
+The maximum number of unknown senders whose addresses are remembered.
+
+The limit keeps stray traffic from filling the memory.
+"""
 
 
 class AddressBook:
     """
-    Decides where messages to a server go, and from where they may come.
+    Decides to which address a server's messages are sent, and from which they are accepted.
 
-    A server can have two addresses: the one that the chain records, and the *configured* one, which
-    an operator edits after moving the server with its state. Messages go to both until the server
-    is heard, and then to the address at which it was last heard.
+    A server can have two addresses: one in the replicated log, and one in the configuration
+    (*configured*). They differ if an operator has moved the server and its data to a new address,
+    and has edited the configuration. Messages go to both addresses until a message from that server
+    arrives. From then on, they go to the address from which its latest message came.
 
-    There are two exceptions. For a server that was added and does not vote yet, only the chain's
-    address counts. And once a server has been heard at the chain's address, a sender that has the
-    same name but no state is refused at the configured address.
+    There are two exceptions. If a server was added to the cluster and does not vote yet, only its
+    address in the log is used. And once a server has sent a message from its address in the log, a
+    sender that has the same name but no stored state is refused at the configured address.
 
-    Both sources can be out of date, since the members change while a server is down or loses its
-    disk. So a *stranger*, a sender that neither source knows at its address, is listened to if it
-    may have newer information: see :meth:`meets_stranger`. *position* returns this server's own
-    chain and link, for that comparison.
+    Both the log and the configuration can be out of date, because the membership may have changed
+    while this server was down, or this server may have lost its disk. So a message from an unknown
+    name or address is considered if its sender (a *stranger*) may have newer information.
+    :meth:`meets_stranger` decides that by comparing the sender's position in the log with this
+    server's, which the callback *position* returns.
     """
 
     def __init__(
@@ -46,20 +53,26 @@ class AddressBook:
         """The members' addresses as the chain records them."""
         self._former: tuple[Address, ...] = ()
         """
-        The addresses of servers that a recovery or restore left behind. They are only sent notices
-        that their chain was replaced; see :mod:`.bulletins`.
+        The addresses of the servers that were members before a recovery or a restore.
+
+        These servers are sent nothing but notices that their replicated log has been replaced; see
+        :mod:`.bulletins`.
         """
         self._position = position
         self._expected: set[PeerID] = set()
-        """The servers that were added and do not vote yet."""
+        """The servers that have been added to the cluster, but do not vote yet."""
         self._heard: dict[PeerID, Address] = {}
         """The address from which each peer was last heard."""
         self._confirmed: set[PeerID] = set()
         """The peers that have been heard at the address that the chain records."""
         self._strangers: dict[PeerID, SocketAddress] = {}
-        """The addresses of the strangers that were heard since the members last changed."""
+        """
+        The source address of each sender whose name or address is unknown (a *stranger*).
+
+        It is cleared whenever the cluster's membership changes.
+        """
         self.answering: set[PeerID] = set()
-        """The strangers that have answered a question of ours at their address."""
+        """The senders at unknown addresses that have answered a probe from this server."""
         self.settled: dict[PeerID, SocketAddress] = {}
         """
         A cache of each peer's numeric address. It is cleared when an address may have changed.
@@ -85,7 +98,7 @@ class AddressBook:
         self.settled.clear()
 
     def keep_former(self, addresses: tuple[Address, ...]) -> None:
-        """Take the *addresses* of the servers that a recovery or restore left behind."""
+        """Store the *addresses* of the servers that were members before a recovery or restore."""
         if addresses != self._former:
             self._former = addresses
             self._track()
@@ -106,11 +119,11 @@ class AddressBook:
         return tuple(dict.fromkeys(found))
 
     def former_destinations(self) -> list[SocketAddress]:
-        """Return the numeric addresses of the servers that a recovery or restore left behind."""
+        """Return the IP address and port of each member from before a recovery or restore."""
         return [at for address in self._former for at in self.resolver.known[address][:1]]
 
     def trouble(self, uid: PeerID) -> str:
-        """Explain why *uid* has no destination."""
+        """Explain why there is no address to which messages for the server *uid* can be sent."""
         address = self.address_of(uid)
         if address is None:
             return "there is no other server with that name"
@@ -149,14 +162,16 @@ class AddressBook:
 
     def meets_stranger(self, envelope: Envelope, host: str, port: int | None) -> bool:
         """
-        Tell whether an unknown sender may have newer information; if so, remember its address.
+        Tell whether a sender at an unknown address may have newer information than this server.
 
-        The sender must have a chain. If we have a chain too, and know the sender's name at another
-        address, the sender must also be further ahead in our chain. If it is not, its information
-        is older than ours.
+        If so, remember the sender's address.
 
-        *port* is None for most messages over TCP. Such a message is accepted only if an earlier
-        message from the same sender and host has told the port.
+        A sender that has no replicated log never qualifies. Any other sender qualifies if this
+        server has no log, or knows no address for the sender's name. Otherwise the sender qualifies
+        only if it has the same log as this server, and is further ahead in it.
+
+        *port* is None for most messages over TCP. Such a message is accepted only if the port is
+        known from an earlier message of the same sender and host.
         """
         uid = envelope.sender
         chain_id, instance = self._position()
@@ -175,7 +190,7 @@ class AddressBook:
         return True
 
     def is_known_host(self, host: str) -> bool:
-        """Tell whether *host* belongs to a peer, or to a stranger that has answered us."""
+        """Tell whether *host* is that of a peer, or of an unknown sender that answered a probe."""
         strangers = tuple(at for uid, at in self._strangers.items() if uid in self.answering)
         known = (*self.resolver.known.values(), strangers)
         return any(host == each for found in known for each, _ in found)

@@ -1,4 +1,9 @@
-"""The reasons for dropping a peer message, and the transports' interface to the messenger."""
+"""
+Definitions for receiving messages from other servers.
+
+They are the reasons for dropping a message, and the interface through which the UDP and TCP code
+hands over the messages that arrive.
+"""
 
 from collections.abc import Iterable
 from enum import StrEnum
@@ -42,14 +47,14 @@ class RefusedError(Exception):
 
 
 class Arrivals(Protocol):
-    """What the TCP connections between servers need of their messenger."""
+    """The interface of the object that handles incoming messages, as the TCP code sees it."""
 
     address_book: AddressBook
     blocked_streams: BlockedStreams
     long_messages: LongMessages
 
     def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
-        """Deliver or refuse the messages that *arrived*."""
+        """Deliver or refuse each message in *arrived*."""
 
     def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
-        """Count and report a dropped message from or to *where*."""
+        """Count and report a dropped message. *where* is its source or its destination."""

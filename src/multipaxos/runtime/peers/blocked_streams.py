@@ -1,26 +1,35 @@
 """
-Notices a firewall that lets datagrams pass to a peer, but no TCP connection.
+Detects that a firewall blocks TCP connections to a peer, although it lets UDP datagrams through.
 
 Short messages such as heartbeats would reach that peer, but long ones never would. Every server
-would look healthy while writes wait for ever. So all messages for such a peer are sent by TCP,
-until a connection succeeds. While the firewall blocks TCP, the peer thus gets no messages at all.
-That looks like any other network failure, which the servers report and work around if they can.
+would look healthy while writes wait for ever. To make the fault visible, all messages for such a
+peer are sent by TCP until a connection succeeds. So the peer gets no messages at all while the
+firewall blocks TCP. That looks like any other network failure, which the servers report and work
+around if they can.
 """
 
 from collections.abc import Callable, Mapping
 from math import inf
 
 HEARD_ROUNDS = 3
-"""The longest silence of a running peer, even in an idle cluster, in retransmission intervals."""
+"""
+The number of retransmission intervals after which a silent peer is assumed to be down.
+
+A running peer is never silent for longer than that, even in an idle cluster.
+"""
 FAILING_ROUNDS = 5
 """
-A peer counts as blocked once connections have failed for this many retransmission intervals. A peer
-that had merely died would have fallen silent by then.
+The number of retransmission intervals for which connections must fail before a peer counts as
+blocked.
+
+The wait rules out a peer that has simply died: its datagrams would have stopped by then.
 """
 FORGET_SECONDS = 120.0
 """
-The age at which a peer's first failed connection is forgotten, so that the next failure counts as
-the first. It is longer than the pause before any message is retransmitted.
+How many seconds the start of a series of failed connections to a peer is remembered.
+
+A failure after that time starts a new series. The value is longer than any pause between two
+retransmissions of a message.
 """
 
 
@@ -30,17 +39,22 @@ class BlockedStreams:
     def __init__(
         self, last_heard: Mapping[str, float], seconds: Callable[[], float], round_seconds: float
     ) -> None:
-        """Read the clock *seconds*; the protocol retransmits every *round_seconds*."""
+        """
+        Start with no blocked peers.
+
+        *last_heard* has the time of each peer's latest message, and *seconds* returns the current
+        time. *round_seconds* is the interval at which the protocol retransmits messages.
+        """
         self.peers: set[str] = set()
-        """The peers that are blocked in this way now."""
+        """The peers to which TCP is currently blocked."""
         self.on_change: Callable[[str, str | None], None] = lambda *_: None
         """
-        Called with a peer and the last error when the peer becomes blocked, and with the peer and
-        None when TCP works again.
+        Called as ``on_change(peer, last_error)`` when TCP to a peer is found to be blocked, and as
+        ``on_change(peer, None)`` when TCP works again.
         """
         self._last_heard, self._seconds, self._round_seconds = last_heard, seconds, round_seconds
         self._failing_since: dict[str, float] = {}
-        """For each peer, since when connections to it have failed although its datagrams arrive."""
+        """For each peer that still sends datagrams, the time when connections began to fail."""
 
     def failed(self, peer: str, trouble: str) -> None:
         """Note that an attempt to connect to *peer* has failed."""

@@ -3,13 +3,16 @@ Bulletins: signed notices that tell a server that it was removed, or that its ch
 
 The *chain* is the replicated log, and a *link* is one of its entries.
 
-A removed server misses the next change of the cluster's key, and its name may have gone to a server
-at another address. Its messages are then refused, so the protocol cannot tell it anything. A
-bulletin still reaches it, because a bulletin is not encrypted. It carries an HMAC for each present
-and retired key, so the receiver can check it with whichever key it has. A retired key thus gives no
-access to the cluster, and only serves to stop the servers that still use it.
+Ordinary messages may be unable to tell a server that it was removed from the cluster. The cluster
+may have changed its encryption key since, or given the server's name to a new server at another
+address. In both cases the removed server's messages are refused, and get no ordinary answer.
 
-A bulletin says only what stays true, so a replayed one does no harm.
+The removed server can still read a bulletin, because bulletins are not encrypted. A bulletin
+carries one HMAC for each current or retired key, so the receiver can check it with whichever key it
+has. A retired key gives no access to the cluster: it is kept only to sign the bulletins that stop
+servers that still use it.
+
+A bulletin states only facts that stay true, so replaying one does no harm.
 """
 
 import hmac
@@ -27,20 +30,31 @@ PROOF_DIGITS = 32
 
 
 class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
-    """A member's notice to any server: the *cluster* has this *chain*, and has reached *link*."""
+    """
+    A notice in which a member of a cluster tells any other server how far the cluster has come.
+
+    *cluster* is the cluster's name, *chain* is the id of its replicated log, and *link* is the
+    number of the log entry that the member is working on.
+    """
 
     cluster: str
     chain: str
     succeeds: str
-    """The id of the chain that this chain has replaced by a recovery or a restore, if any."""
+    """If this log began with a recovery or a restore, the id of the log that it has replaced."""
     link: int
     births: tuple[str, ...]
     """
-    The random ids of the members that vote on *link*. A server gets a new id if it loses its disk.
+    The random ids of the members that may vote on the current log entry, whose number is ``link``.
+
+    A server gets a new id if it loses its disk.
     """
 
     def tell(self, replica: BaseReplicatedValue) -> None:
-        """Tell *replica* if this bulletin shows that it was removed or its chain was replaced."""
+        """
+        Pass this bulletin's news on to *replica*.
+
+        The news may be that the replica was removed from the cluster, or that its log was replaced.
+        """
         if self.cluster != replica.membership.cluster:
             return
         if self.succeeds:

@@ -25,22 +25,31 @@ class Caller:
     host: str
     chain_id: str
     own_chain_id: str
-    """The id of this server's own chain at the time of the last call."""
+    """The id of the log that the receiving server had when the caller's latest probe arrived."""
     first_at: float
-    """When it began to call, by this server's clock."""
+    """When the caller's first probe arrived, by the receiving server's clock."""
     last_at: float
 
 
 class Callers:
-    """The recent callers, including those whose messages are refused for their name or address."""
+    """
+    The servers that have recently probed this server.
+
+    A server is included even if its probes were refused because its name or address is unknown.
+    """
 
     def __init__(self, seconds: Callable[[], float], position: Callable[[], Position]) -> None:
-        """Start without callers. *seconds* is the clock, and *position* tells our chain's id."""
+        """
+        Start without any callers.
+
+        *seconds* returns the current time. *position* returns a pair whose first item is the id of
+        this server's replicated log.
+        """
         self._seconds, self._position = seconds, position
         self._known: dict[tuple[str, str], Caller] = {}
 
     def note(self, envelope: Envelope, host: str) -> None:
-        """Note that the sender of *envelope* has called from *host*."""
+        """Record that the probe in *envelope* has arrived from *host*."""
         now, who = self._seconds(), (envelope.sender, host)
         self._known = {(each.uid, each.host): each for each in self.recent()}
         before = self._known.get(who)

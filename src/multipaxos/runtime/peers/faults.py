@@ -1,8 +1,8 @@
 """
-Network fault injection, for the lab and for tests.
+Simulates network faults between servers, for experiments and tests.
 
-This layer exists only if it was requested at start-up; otherwise messages go straight to the
-messenger. It is controlled through standard input, so only the server's parent can reach it.
+This layer exists only if it was requested at start-up; otherwise messages are sent directly. It is
+controlled through standard input, so only the server's parent process can change the faults.
 """
 
 import json
@@ -33,8 +33,9 @@ class NetworkFaults:
     """
     The network faults to inject.
 
-    Each *blocked* pair is a sender and a receiver that it cannot reach. Every other message is lost
-    with probability *loss*, or else delayed by *delay_seconds*.
+    *blocked* holds (sender, receiver) pairs. All messages from such a sender to its receiver are
+    dropped. Each of the remaining messages is lost with probability *loss*. A message that is not
+    lost is delayed by *delay_seconds*.
     """
 
     blocked: frozenset[tuple[str, str]] = frozenset()
@@ -60,7 +61,7 @@ def parse_faults(line: str | bytes, servers: Collection[str]) -> NetworkFaults:
 
 
 def faults_of(told: Any, servers: Collection[str]) -> NetworkFaults:
-    """Return the faults that the decoded JSON *told* describes. Raises FaultLineError."""
+    """Convert *told*, a decoded JSON object, to faults. Raises FaultLineError if it is invalid."""
     if not (isinstance(told, dict) and told.keys() <= FIELDS):
         raise FaultLineError(f"the object may only have {', '.join(sorted(FIELDS))}")
     return NetworkFaults(

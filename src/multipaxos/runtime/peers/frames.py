@@ -1,8 +1,8 @@
 """
 Framing for TCP: each message is prefixed with its length in four big-endian bytes.
 
-Twisted's Int32StringReceiver reads the same format, but copies its whole buffer for each chunk that
-arrives: a 64 MiB frame would block the server for 15 seconds.
+Twisted's Int32StringReceiver reads the same format. It is not used, because it copies its whole
+buffer for each chunk that arrives: a 64 MiB frame would block the server for 15 seconds.
 """
 
 import struct
@@ -16,10 +16,11 @@ DATAGRAM_BYTES_MAX = 65_507
 """The largest UDP payload over IPv4: 65,535 bytes minus the IP (20) and UDP (8) headers."""
 MESSAGE_BYTES_MAX = 96 * 2**20
 """
-The size limit of a message, before encryption.
+The maximum size of a message in bytes, before encryption.
 
-It is enough for a copy of a state that holds the largest allowed value, together with the longest
-result in every client's session.
+A message can carry a copy of a server's state, which includes the results that are remembered for
+each client. The limit leaves room for one value of the largest allowed size, plus a result of the
+largest allowed size for every client.
 """
 
 FRAME_BYTES_MAX = MESSAGE_BYTES_MAX + SEAL_BYTES
@@ -46,7 +47,9 @@ class FrameReader:
         """The bytes that have been received and not consumed yet."""
         self._long = BytesIO()
         """
-        The beginning of a long message. It is kept apart, so it can be returned without a copy.
+        The part of a long message that has arrived so far.
+
+        It has a buffer of its own, so that the complete message can be returned without copying it.
         """
 
     @property
@@ -65,10 +68,10 @@ class FrameReader:
 
     def next_message(self) -> bytes | None:
         """
-        Return the next message, or None while it is not complete.
+        Return the next message, or None if it has not arrived completely yet.
 
-        Raises MalformedDatagramError as soon as a length above FRAME_BYTES_MAX is read; nothing
-        after it can be read.
+        Raises MalformedDatagramError if a length prefix exceeds FRAME_BYTES_MAX. The rest of the
+        stream is then unreadable.
         """
         if len(self._buffer) < _LENGTH.size:
             return None

@@ -18,7 +18,7 @@ T = TypeVar("T")
 BYTES_PER_SECOND = 8 * 2**20
 """A low estimate of how fast a server decodes, saves and applies a message."""
 WORD_BYTES = 64
-"""Each argument of a command takes as long to process as this many bytes."""
+"""The cost of processing one argument of a command, expressed as an equivalent number of bytes."""
 ANNOUNCE_SECONDS, ANNOUNCED_SECONDS = 0.25, 2.0
 """
 While a long message is being encoded, its receiver is told so every ANNOUNCE_SECONDS.
@@ -30,12 +30,17 @@ HELD_BYTES_MAX = 256 * 2**20
 
 
 def work_in(text: bytes) -> int:
-    """Estimate the work for the message *text*: its bytes, plus extra for many arguments."""
+    """
+    Estimate the cost of processing the message *text*, expressed as a number of bytes.
+
+    The cost is the message's length. If that length exceeds BATCH_BYTES, WORD_BYTES is added for
+    each command argument in the message.
+    """
     return len(text) + (WORD_BYTES * count_words(text) if len(text) > BATCH_BYTES else 0)
 
 
 def is_long(text: bytes) -> bool:
-    """Tell whether the message *text* is too much work for one turn of the reactor."""
+    """Tell whether processing the message *text* would block the event loop for too long."""
     return len(text) > LONG_BYTES or work_in(text) > LONG_BYTES
 
 
@@ -54,7 +59,11 @@ class Announcements:
         self._clock, self._send, self._next = clock, send, Timeout()
 
     def add(self, envelope: Envelope) -> None:
-        """Announce *envelope* now and regularly, until the caller removes it from *coming*."""
+        """
+        Tell the receiver of *envelope* that a long message is on its way.
+
+        The announcement is repeated until the caller removes *envelope* from ``self.coming``.
+        """
         self.coming.append(envelope)
         self._announce()
 
@@ -79,25 +88,25 @@ class LongMessages:
     """
 
     def __init__(self, seconds: Callable[[], float]) -> None:
-        """Read the time from *seconds*."""
+        """Use the function *seconds* as the clock."""
         self._seconds = seconds
         self._done_at = 0.0
-        """When the peers should be done with the long messages so far."""
+        """The estimated time at which the peers will have processed all known long messages."""
         self._conversions: Slices | None = None
         self._held_bytes = 0
-        """The size of the messages that are being converted, or wait for it."""
+        """The total size of the messages whose encoding or decoding has not finished yet."""
 
     def start(self, clock: Scheduler) -> None:
         """
-        Start converting, one message at a time.
+        Start accepting messages to encode or decode.
 
-        That keeps the messages in order, and a log entry that goes to several peers is encoded only
-        once.
+        They are processed one at a time. That keeps them in order. It also means that a log entry
+        is encoded only once, even if it goes to several peers.
         """
         self._conversions = Slices(clock, jobs_max=1)
 
     def close(self) -> None:
-        """Drop the messages that wait."""
+        """Drop the messages that are waiting to be encoded or decoded, and accept no more."""
         conversions, self._conversions, self._held_bytes = self._conversions, None, 0
         if conversions is not None:
             conversions.cancel_all()
@@ -106,11 +115,13 @@ class LongMessages:
         self, size: int, work: Callable[[], T], on_done: Callable[[Callable[[], T]], None]
     ) -> bool:
         """
-        Run *work* on a message of *size* bytes in a thread; return False if it is dropped.
+        Have a thread call *work*, a function that encodes or decodes a message of *size* bytes.
 
-        It is dropped if too many messages wait, or if this object is closed.
+        Afterwards, *on_done* is called with a function. That function returns the result of *work*,
+        or raises the exception that *work* raised.
 
-        *on_done* gets a function that returns or raises what *work* did.
+        Return whether the message was accepted. It is dropped if too many messages are waiting
+        already, or if this object is closed.
         """
 
         def done(outcome: Callable[[], T]) -> None:

@@ -1,5 +1,5 @@
 """
-The messenger of a real server: small messages over UDP, large ones (or all) over TCP.
+Exchanges messages with the other servers: by default, small ones over UDP and large ones over TCP.
 
 Both transports use the host and port of the configured peer address. Servers probe each other with
 the message WhereAreYou, which is answered by IAmAt.
@@ -46,7 +46,7 @@ BUFFER_BYTES = 4 * 2**20
 """The requested socket buffer size; the system may grant less. Datagrams that overflow are lost."""
 PACKET_BYTES_MAX = 65_536
 """
-The most bytes that are read of one datagram.
+The size of the buffer into which one datagram is read, in bytes.
 
 It exceeds the size of any valid datagram, so an oversized one is detected instead of truncated.
 """
@@ -71,27 +71,29 @@ A message is refused unless that server is also its sender.
 
 class PeerMessenger:
     """
-    Sends and receives envelopes as the server *uid* of the cluster in *config*.
+    Sends and receives messages for the server *uid* of the cluster that *config* describes.
 
-    *on_envelopes* receives incoming messages in batches. Before that, *on_greeting* sees each
-    peer's first message, and each WhereAreYou or IAmAt. Subscribers messages go only to
-    *on_greeting*. With *tcp_only* the messenger sends no datagrams but still accepts them, so
-    servers need not agree on this setting.
+    Incoming messages are passed to *on_envelopes* in batches. Some are passed to *on_greeting*
+    first: the first message from each peer, every WhereAreYou probe, and every IAmAt answer.
+    Messages of the type ``Subscribers`` are passed only to *on_greeting*.
 
-    A long message is encoded and encrypted, or decrypted and decoded, in a thread. Shorter messages
-    may overtake it.
+    If *tcp_only* is true, no datagrams are sent. They are still accepted, so the servers need not
+    agree on this setting.
 
-    An incoming message must be well-formed, belong to this cluster, be addressed to this server,
-    and come in its sender's own name, from an address that *address_book* accepts. These checks
-    keep out stray messages. To judge an unknown address, the messenger uses two callbacks:
-    *position* returns how far this server is in the replicated log, and *ask* makes this server
-    send a WhereAreYou to the sender.
+    Long messages are encoded, encrypted, decrypted and decoded in a thread, so shorter messages may
+    overtake them.
 
-    With a cluster key, the *seals* (authenticated encryption) also keep out attackers: a message
-    without a valid seal is not even parsed.
+    Several checks keep out stray messages. An incoming message must be well-formed, belong to this
+    cluster, and be addressed to this server. Its sender must not claim to be another server, and
+    ``address_book`` must accept its source address. Two callbacks help to judge a sender at an
+    unknown address: *position* returns how far this server is in the replicated log, and *ask*
+    sends that sender a WhereAreYou probe.
 
-    A refused message never raises an error or stops the server. *on_refused* receives the reason
-    and the address.
+    If the cluster has a key, authenticated encryption (``seals``) keeps out attackers: a message
+    that fails authentication is not even parsed.
+
+    A refused message never raises an error or stops the server. *on_refused* is called with the
+    reason and the address.
     """
 
     def __init__(  # noqa: PLR0913 - its callbacks and options
@@ -121,7 +123,7 @@ class PeerMessenger:
         self._on_greeting = on_greeting
         self._seconds = seconds
         self.last_heard: dict[str, float] = {}
-        """When each peer was last heard, by the clock *seconds*."""
+        """The time at which each peer's latest message arrived."""
         self._encoder = Encoder()
         self._on_refused = on_refused
         self._ask = ask
@@ -130,12 +132,14 @@ class PeerMessenger:
             self.last_heard, seconds, config.settings.retransmit_seconds
         )
         self.on_long: Callable[[], None] = lambda: None
-        """Called just before a long message is encoded for sending, or delivered after decoding."""
+        """Called just before a long message is encoded, and just before one is delivered."""
         self._announcements: Announcements | None = None
         self.takes_request: Callable[[int], bool] = lambda _: True
         """
-        Is given the size of a long request that a peer has forwarded. If it returns False, the
-        request is dropped without being decoded.
+        A callback that decides whether to accept a long client request that a peer has forwarded.
+
+        It gets the request's size. If it returns False, the request is dropped without being
+        decoded.
         """
         self.prepare: Callable[[Envelope], None] = lambda _: None
         """
@@ -198,7 +202,7 @@ class PeerMessenger:
         self.address_book.follow(charter, self._uid)
 
     def send(self, envelope: Envelope) -> None:
-        """Send *envelope*, or count it as refused. Never raises."""
+        """Send *envelope*. If that fails, count and report the failure, but never raise."""
         receiver = envelope.receiver
         if type(envelope.message) in _MARKED or receiver not in self._questions.counting:
             envelope = self._questions.marked(envelope)
@@ -220,7 +224,7 @@ class PeerMessenger:
             self._route(text, envelope)
 
     def send_bulletin(self, message: bytes, address: SocketAddress) -> None:
-        """Send a signed notice (see :mod:`.bulletins`) to *address*, or count it as refused."""
+        """Send *message*, a signed notice (see :mod:`.bulletins`), to *address*."""
         receiver = str(Address(host=address[0], port=address[1]))
         if self._datagram_bytes_max:
             self.udp.send(message, receiver, address)
@@ -239,7 +243,8 @@ class PeerMessenger:
         announcements = self._announcements
         if announcements is None or envelope in announcements.coming:
             return
-        receiver, seals = envelope.receiver, copy(self.seals)  # The keys may change meanwhile.
+        # Give the thread a copy of the encryption keys, because they may change while it runs.
+        receiver, seals = envelope.receiver, copy(self.seals)
 
         def convert() -> tuple[bytes, list[bytes], int]:
             text = encoded or Encoder().encode(envelope)
@@ -288,9 +293,10 @@ class PeerMessenger:
 
     def receive(self, arrived: Iterable[Arrived], *, by_stream: bool = False) -> None:
         """
-        Deliver or refuse the messages that *arrived*, each with its source address.
+        Deliver or refuse each message in *arrived*, which holds (message, source address) pairs.
 
-        If *by_stream* is true, they may be longer than a datagram, and come from any port.
+        *by_stream* is true if the messages came over TCP. In that case they may be longer than a
+        datagram, and may have any source port.
         """
         opened: list[Envelope] = []
         for message, source in arrived:
@@ -316,7 +322,8 @@ class PeerMessenger:
 
     def _receive_long(self, message: bytes, source: SocketAddress) -> None:
         """Decrypt and decode *message* in a thread, and then deliver or refuse it."""
-        seals = copy(self.seals)  # The keys may change meanwhile.
+        # Give the thread a copy of the encryption keys, because they may change while it runs.
+        seals = copy(self.seals)
 
         def convert() -> tuple[Envelope, ClusterKey | None, int]:
             text, key = seals.open(message)
@@ -351,7 +358,7 @@ class PeerMessenger:
             self.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", source)
 
     def refuse(self, refusal: Refusal, reason: str, where: SocketAddress | str) -> None:
-        """Count and report a dropped message from or to *where*."""
+        """Count and report a dropped message. *where* is its source or its destination."""
         self.refused[refusal] += 1
         if refusal is Refusal.WRONG_ADDRESS:
             self.address_book.resolver.doubt()
@@ -361,10 +368,12 @@ class PeerMessenger:
 
     def _open(self, message: bytes, source: SocketAddress, *, by_stream: bool) -> list[Envelope]:
         """
-        Decrypt, decode and check *message*, or raise why it is refused.
+        Decrypt, decode and check *message*; return a list that holds its envelope.
 
-        Return its envelope in a list. The list is empty if the message is not meant for the Paxos
-        protocol, or if it is long: a long message is decoded in a thread and delivered later.
+        The list is empty for a notice that the Paxos code need not see. It is also empty for a long
+        message, which is decoded in a thread and delivered later.
+
+        Raises RefusedError or MalformedDatagramError if the message must be dropped.
         """
         if len(message) > DATAGRAM_BYTES_MAX and not by_stream:
             raise MalformedDatagramError(f"{len(message)} bytes, more than {DATAGRAM_BYTES_MAX}")
@@ -381,9 +390,12 @@ class PeerMessenger:
         self, envelope: Envelope, key: ClusterKey | None, source: SocketAddress, *, by_stream: bool
     ) -> list[Envelope]:
         """
-        Check *envelope*, which was encrypted with *key*, or raise RefusedError.
+        Check the incoming *envelope*, and raise RefusedError if it must be dropped.
 
-        Return it in a list, or an empty list if the message is not meant for the protocol.
+        *key* is the key with which it was encrypted, if any.
+
+        Return a list of the envelopes to deliver to the Paxos code. The list holds this envelope,
+        unless its message is a notice that has been fully handled here.
         """
         sender, kind = envelope.sender, type(envelope.message)
         if envelope.cluster != self._cluster:
@@ -422,7 +434,8 @@ class PeerMessenger:
         if (
             book.knows(envelope, host, port)
             or (book.meets_stranger(envelope, host, port) and self._vet(envelope))
-            # Behind a TCP proxy, the port that a peer reports differs from the one that we know.
+            # Over TCP, a known host is enough: if a peer is behind a TCP proxy, the port that it
+            # reports differs from the port that we know.
             or (by_stream and book.knows(envelope, host, None))
         ):
             return
@@ -437,8 +450,9 @@ class PeerMessenger:
         """
         Tell whether to accept a message from a sender at an unknown address.
 
-        Until that sender has answered a WhereAreYou of ours, only its own WhereAreYou is accepted.
-        So no stray datagram can change a server's state.
+        The sender must first answer a WhereAreYou probe from this server. Until it has answered,
+        all its messages except probes are refused. This keeps stray datagrams from changing this
+        server's state.
         """
         book, uid = self.address_book, envelope.sender
         book.resolver.doubt()
@@ -451,7 +465,7 @@ class PeerMessenger:
 
 
 class Datagrams:
-    """Sends datagrams, and passes incoming ones to *arrivals*."""
+    """A server's UDP socket. Incoming datagrams are passed to ``arrivals.receive``."""
 
     def __init__(self, arrivals: Arrivals) -> None:
         self._arrivals = arrivals
@@ -459,10 +473,10 @@ class Datagrams:
         self._socket: socket.socket | None = None
 
     def listen(self, reactor: Reactor, own: SocketAddress) -> None:
-        """Start listening on *own*, or raise OSError or CannotListenError."""
+        """Start listening on the address *own*, or raise OSError or CannotListenError."""
         host, port = own
         self._port = reactor.listenUDP(port, DatagramProtocol(), interface=host)
-        # Twisted's own method would pass datagrams on one by one, not as a batch.
+        # Replace Twisted's read method, which delivers one datagram at a time instead of a batch.
         self._port.doRead = self.read
         handle = self._socket = self._port.getHandle()
         for option in (socket.SO_RCVBUF, socket.SO_SNDBUF):
@@ -476,7 +490,7 @@ class Datagrams:
             port.stopListening()
 
     def send(self, datagram: bytes, receiver: str, address: SocketAddress) -> None:
-        """Send *datagram* to *receiver* at *address*, or count it as refused."""
+        """Send *datagram* to *receiver* at *address*. If that fails, count and report the loss."""
         reason = "the socket is closed"
         if self._socket is not None:
             try:
@@ -491,10 +505,10 @@ class Datagrams:
 
     def read(self) -> None:
         """
-        Read the waiting datagrams, and pass them on as one batch. Called by the reactor.
+        Read the waiting datagrams, and deliver them as one batch. Called by the reactor.
 
-        A batch needs only one save to disk. Messages pile up while a server saves, so if each
-        caused its own save, a server with a slow disk would never catch up.
+        The server saves its state to disk only once per batch. Messages pile up during a save, so a
+        server with a slow disk would never catch up if it saved after every message.
         """
         assert self._socket is not None, "only an open port is read"
         arrived: list[Arrived] = []

@@ -1,13 +1,14 @@
 """
-Tags each *question* (the probe WhereAreYou) with a random mark, to match its reply to it.
+Gives each *question* to a peer (a WhereAreYou message) a random *mark*, which the reply repeats.
 
-A reply (IAmAt) may be from before a restart, or replayed. The asker therefore appends a fresh mark
-to its own id in the question (the field *birth*). Servers of every release copy that field into
-their reply. The time of the question is not sent. The asker remembers it by the mark, and puts it
-into the reply when that arrives.
+The mark matches a reply (IAmAt) to its question. That is needed because a reply may date from
+before a restart, or may be replayed. The asker appends a fresh mark to the question's *birth*
+field, which identifies the asker. Servers of every release copy that field into their reply. The
+time at which the question was asked is not sent. The asker stores that time under the mark, and
+adds it to the reply when the reply arrives.
 
-The mark ends with the asking server's port, which a TCP connection does not reveal. So even a
-server that does not know the asker can reply.
+The mark ends with the port on which the asker listens, because a TCP connection does not reveal
+that port. So even a server that does not know the asker can reply.
 """
 
 import re
@@ -22,17 +23,17 @@ QUESTIONS_KEPT = 4096
 
 
 class Questions:
-    """Marks questions and answers, and learns from them which release each peer runs."""
+    """Adds and removes the marks of questions and replies; notes each peer's protocol version."""
 
     def __init__(self, port: int) -> None:
         """Begin without questions, for a server that listens on *port*."""
         self._port = port
         self._asked_at: dict[str, float | None] = {}
-        """The times of our newest questions, by their marks."""
+        """Maps the mark of each of our recent questions to the time at which we asked it."""
         self._marks: dict[PeerID, str] = {}
         """The mark of each peer's latest question, which our answer must repeat."""
         self.releases: dict[PeerID, int] = {}
-        """The release that each peer has announced last."""
+        """The protocol version that each peer announced most recently."""
         self.counting: set[PeerID] = set()
         """
         The peers whose release understands *save counts* in messages.
@@ -42,14 +43,20 @@ class Questions:
         """
 
     def marked(self, envelope: Envelope) -> Envelope:
-        """Return the outgoing *envelope* with its mark, and without save counts for an old peer."""
+        """
+        Return the outgoing *envelope*, with a mark added if it holds a question or a reply.
+
+        Save counts (how often a server has saved its state) are removed from every question. They
+        are also removed from other messages, unless the receiver is known to understand them.
+        """
         message, receiver = envelope.message, envelope.receiver
         is_counting = receiver in self.counting
         if isinstance(message, WhereAreYou):
             birth = f"{message.birth}.{self._draw_mark(message.asked_at)}"
             message = replace(message, birth=birth, asked_at=None)
-            # Never add a save count to a question. A peer that was downgraded would refuse it, and
-            # we learn of the downgrade only from its answer.
+            # A question never carries our save count (how often we have saved our state). A peer
+            # that was downgraded to an older release would refuse such a question, and only its
+            # answer can tell us of the downgrade.
             is_counting = False
         elif isinstance(message, IAmAt):
             mark = self._marks.get(receiver)

@@ -20,7 +20,7 @@ DOUBT_SECONDS = 1.0
 
 
 def look_up(address: Address, family: int) -> tuple[SocketAddress, ...]:
-    """Resolve *address* in *family*. Blocks; raises OSError if there is no result."""
+    """Resolve *address* for the address *family*. Blocks; raises OSError if there is no result."""
     found = socket.getaddrinfo(address.host, address.port, family, socket.SOCK_DGRAM)
     return tuple(dict.fromkeys((str(where[0]), address.port) for *_, where in found))
 
@@ -71,7 +71,7 @@ class Resolver:
             self.start(*self._start)
 
     def leads_to(self, address: Address, host: str, port: int | None) -> bool:
-        """Return whether *address* resolves to *host* and *port*; None is any port."""
+        """Tell whether *address* resolves to *host* and *port*. A *port* of None matches any."""
         known = self.known[address]
         return host in dict(known) if port is None else (host, port) in known
 
@@ -80,7 +80,7 @@ class Resolver:
         return self._trouble.get(address, f"{address.host} is still being looked up")
 
     def start(self, reactor: Reactor, family: int) -> None:
-        """Resolve the names in *family*, and keep refreshing them on *reactor*."""
+        """Resolve the host names for the address *family*, and keep refreshing the results."""
         self._start, self._looked_up_at = (reactor, family), reactor.seconds()
         for name in self._names - self._under_way:
             self._under_way.add(name)
@@ -97,7 +97,7 @@ class Resolver:
         self._repeat_after(DOUBT_SECONDS)
 
     def _repeat_after(self, seconds: float) -> None:
-        """Schedule the next lookup for *seconds* after the last one."""
+        """Schedule the next lookup, the given number of *seconds* after the previous lookup."""
         if self._start is not None and self._names:
             reactor, family = self._start
             left = max(0.0, self._looked_up_at + seconds - reactor.seconds())
@@ -113,7 +113,8 @@ class Resolver:
         if isinstance(found, OSError):
             self._trouble[address] = f"{address.host} cannot be looked up: {found.strerror}"
         elif address in self.known:
-            # Some resolvers rotate their answers; keep the address in use first.
+            # Some DNS servers rotate their answers. Keep our current address at the front, as long
+            # as it is among the answers.
             used = [each for each in self.known[address][:1] if each in found]
             self.known[address] = tuple(dict.fromkeys([*used, *found]))
             self._on_change()

@@ -5,14 +5,17 @@ A sealed message is::
 
     MPX1 | name of the key, 4 bytes | nonce, 12 bytes | text, encrypted | tag, 16 bytes
 
-The associated data is the cluster's name and the receiver, both known to the receiver before it
-decrypts. The sender is inside the text. Each receiver therefore needs its own seal, which costs
-nothing extra, because each text already names a single receiver.
+The cipher's associated data consists of the cluster's name and the receiver's name. The receiver
+knows both before it decrypts, whereas the sender's name is inside the encrypted text. A message
+must thus be sealed separately for each receiver. That costs nothing extra, because each text is
+already addressed to a single receiver.
 
-The cipher is AES-256-GCM-SIV (RFC 8452), so random nonces are safe for any number of messages. A
-repeated nonce, as after cloning a virtual machine, reveals only whether two messages are equal.
-With plain AES-GCM it would allow forgery. Only servers with a key import the library
-``cryptography``, because it slows start-up noticeably.
+The cipher is AES-256-GCM-SIV (RFC 8452), so random nonces are safe for any number of messages. If a
+nonce repeats, for example after a virtual machine was cloned, that reveals only whether the two
+messages are equal. With plain AES-GCM, a repeated nonce would allow forgery.
+
+Importing the ``cryptography`` library slows start-up noticeably, so only servers that have a key
+import it.
 """
 
 import os
@@ -32,21 +35,23 @@ SEAL_BYTES = _TEXT_AT + TAG_BYTES
 """The size overhead of a seal."""
 TRIED_BYTES_MAX = 65_507
 """
-The size of the largest message that is also sent in copies under newer keys.
+The size, in bytes, of the largest message that is used to test whether a peer has a newer key.
 
-During key rotation, those copies find out whether the receiver has a newer key yet.
+The test is made during key rotation: an extra copy of the message is sealed with each newer key.
 """
 
 
 class Seals:
     """
-    Seals messages as the server *uid* of *cluster*, and opens those that are sealed for it.
+    Seals this server's outgoing messages, and decrypts and verifies its incoming ones.
+
+    *uid* is the name of this server, and *cluster* is the name of its cluster.
 
     During key rotation, servers get a new key at different times. So each message is sealed with
-    the newest key that its receiver has been seen to use. Once in each period between calls of
-    :meth:`turn` (about a second), a copy also goes out under each newer key. A peer that has that
-    key sees a duplicate and replies with the key; other peers drop the copy. Paxos tolerates both
-    duplication and loss.
+    the newest key that its receiver has been seen to use. About once a second (once after each call
+    of :meth:`turn`), a peer is also sent extra copies of one message, one sealed with each newer
+    key. A peer that has such a key receives a duplicate, and uses that key for its replies. A peer
+    that lacks the key drops the copy. Paxos tolerates both duplication and loss.
     """
 
     def __init__(self, cluster: str, uid: str, keys: Keys = NO_KEY) -> None:
@@ -56,9 +61,13 @@ class Seals:
         self._used: dict[str, ClusterKey | None] = {}
         """The newest key that each peer has used."""
         self._used_now: dict[str, ClusterKey | None] = {}
-        """The newest key that each peer has used in this period."""
+        """The newest key that each peer has used since the last call of :meth:`turn`."""
         self._tried: set[str] = set()
-        """The peers that were sent copies under newer keys in this period."""
+        """
+        The peers that we have tested for a newer key since the last call of :meth:`turn`.
+
+        The test is to send an extra copy of a message, sealed with the newer key.
+        """
         self.retired: tuple[bytes, ...] = ()
         """
         The secrets of earlier keys. They are used only to sign notices to removed servers: see
@@ -75,17 +84,23 @@ class Seals:
 
     def turn(self) -> None:
         """
-        Start a new period.
+        Update which key is used for each peer. This is called about once a second.
 
-        If a peer has used only an older key in the period that ends, messages to it are sealed with
-        that older key again.
+        A peer may have gone back to an older key. If it has used no newer one since the previous
+        call, messages to it are sealed with the older key again. After this call, each peer may
+        also be tested once more for whether it has a newer key.
         """
         self._used |= self._used_now
         self._used_now.clear()
         self._tried.clear()
 
     def seal(self, text: bytes, receiver: str) -> list[bytes]:
-        """Seal *text* for *receiver*; a short text may also get copies under newer keys."""
+        """
+        Seal *text* for *receiver*, and return the sealed messages to send: usually just one.
+
+        During key rotation, the list may hold extra copies of a short text. They are sealed with
+        newer keys, to find out whether the receiver has those keys yet.
+        """
         keys = self.keys
         if len(keys) > 1:
             place = self._place(self._used.get(receiver))
@@ -97,7 +112,11 @@ class Seals:
         return [text if key is None else self._sealed(text, receiver, key) for key in keys]
 
     def open(self, message: bytes) -> tuple[bytes, ClusterKey | None]:
-        """Return the text of *message* and its key; raise RefusedError if the seal is invalid."""
+        """
+        Decrypt *message*; return its text and the key that sealed it (None if it was not sealed).
+
+        Raises RefusedError if the seal is invalid, or if a seal is required and there is none.
+        """
         if not message.startswith(MARK):
             if self.keys[0] is None:
                 return message, None
@@ -138,7 +157,7 @@ class Seals:
 
 
 def _ciphers_of(keys: Keys) -> dict[bytes, tuple[ClusterKey, Any]]:
-    """Return each key with its cipher, indexed by the key's name on the wire."""
+    """Map the name of each key, as bytes, to that key and its cipher."""
     if keys == NO_KEY:
         return {}
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - slow import

@@ -28,10 +28,10 @@ READ_BYTES = 2 * 2**20
 
 class StreamPort(Factory):
     """
-    Accepts receive-only connections from peers.
+    Accepts connections on which peers send to this server. Nothing is sent back on them.
 
-    Each connection buffers a partial message, so their number is limited. Unknown hosts get only a
-    few, and may send only short messages.
+    The number of connections is limited, because each one may buffer a partial message. Unknown
+    hosts may open only a few connections, and may send only short messages.
     """
 
     noisy = False
@@ -45,7 +45,7 @@ class StreamPort(Factory):
         self._reactor: Reactor | None = None
 
     def listen(self, reactor: Reactor, own: SocketAddress) -> None:
-        """Start listening on *own*, or raise OSError or CannotListenError."""
+        """Start listening on the address *own*. Raises OSError or CannotListenError on failure."""
         host, port = own
         self._reactor = reactor
         self.listening = reactor.listenTCP(port, self, interface=host)

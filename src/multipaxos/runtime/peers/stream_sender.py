@@ -1,9 +1,9 @@
 """
-Sends messages over TCP: those too long for a datagram, or all if UDP is disabled.
+Sends messages to peers over TCP when they are too long for a UDP datagram, or UDP is disabled.
 
-Messages may be lost here just as in the network, because the protocol retransmits what matters. So
-nothing is retried, and if a peer does not keep up, the oldest queued messages are dropped: newer
-ones are more relevant.
+This module is allowed to lose messages, just as UDP is, because the replication protocol
+retransmits what matters. So the module never resends a message. If a peer does not keep up, the
+oldest queued messages are dropped, since newer ones are more relevant.
 """
 
 import socket
@@ -40,13 +40,18 @@ A peer that is at its connection limit, or does not know us, closes at once.
 """
 
 RETRY_SECONDS_MIN = 0.05
-"""The initial backoff window: about the time until a restarted server listens again."""
+"""
+The longest wait, in seconds, before reconnecting after a first failure.
+
+It is about the time that a restarted server needs until it listens again.
+"""
 RETRY_SECONDS_MAX = 1.0
 """
-The maximum backoff window: about the protocol's retransmission interval.
+The longest wait, in seconds, before reconnecting, however many attempts have failed.
 
-A returning peer thus misses at most one retransmission, and a dead one costs each server at most
-two attempts per second.
+It is about the interval at which the protocol retransmits, so a peer that comes back misses at most
+one retransmission. The actual wait is random, between half of this limit and all of it, so a dead
+peer costs each server at most two connection attempts per second.
 """
 IDLE_SECONDS_MAX = 60.0
 """The idle timeout of a connection."""
@@ -92,7 +97,7 @@ class StreamSender:
         self.seals = seals
         self.rng = rng
         self._queues: dict[tuple[str, bool], dict[SocketAddress, PeerQueue]] = {}
-        """The queues in use: by peer and by whether they are for long messages, then by address."""
+        """The queues in use, indexed as ``_queues[peer, is_long][address]``."""
         self.reactor: Reactor | None = None
         self.own_host = ""
 
@@ -110,7 +115,11 @@ class StreamSender:
         self._queues.clear()
 
     def send(self, message: Message, receiver: str, *addresses: SocketAddress) -> None:
-        """Send *message* to *receiver* at all its *addresses*, or count it as refused."""
+        """
+        Send *message* to *receiver* at each of its *addresses*.
+
+        If this sender is closed or not yet started, the message is dropped and reported as refused.
+        """
         if self.reactor is None:
             reason = f"cannot reach {receiver}: the socket is closed"
             self.arrivals.refuse(Refusal.UNREACHABLE, reason, addresses[0])
@@ -118,7 +127,7 @@ class StreamSender:
         is_long = len(message.text) > DATAGRAM_BYTES_MAX
         queues = self._queues.setdefault((receiver, is_long), {})
         for former in queues.keys() - addresses:
-            # The peer has moved. Close the old connection, since nobody at the other end will.
+            # The peer has left this address and will never close the old connection, so we do.
             queues.pop(former).close()
         for address in addresses:
             if address not in queues:
@@ -170,8 +179,8 @@ class PeerQueue(ClientFactory):
             self._refuse(Refusal.UNREACHABLE, f"cannot reach {self._peer}: {self._trouble}")
             return
         if self._is_on_its_way(message):
-            # The protocol is retransmitting a message that is slow to send. Sending both copies
-            # would be slower still.
+            # Drop this duplicate. The protocol has retransmitted the message because the first copy
+            # is taking long to send, and a second copy would only add to the delay.
             return
         if message.supersedes:
             for superseded in [each for each in self._waiting if each.supersedes]:
@@ -301,8 +310,8 @@ class SendingConnection(Protocol):
     """
     A send-only connection.
 
-    This is a Twisted pull producer: the transport asks for a chunk when its buffer is empty. So the
-    transport never holds more than two chunks.
+    This is a Twisted pull producer: the transport asks for the next chunk of data only when its
+    buffer is empty. That keeps the buffer small: it never holds more than two chunks.
     """
 
     def __init__(self, queue: PeerQueue) -> None:

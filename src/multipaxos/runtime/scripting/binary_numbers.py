@@ -18,7 +18,8 @@ def pack_field(code: bytes, size: int, order: bytes, number: bytes) -> bytes:
     """
     Encode *number*, given in decimal digits, as one field of Lua's ``struct.pack``.
 
-    *code* is the field's format letter. An integer that does not fit *size* keeps its lowest bytes.
+    *code* is the field's format letter. An integer that needs more than *size* bytes is truncated
+    to its lowest bytes.
     """
     if code in (b"f", b"d"):
         field = _little_endian(code.decode(), float(number))
@@ -36,7 +37,7 @@ def unpack_field(code: bytes, order: bytes, field: bytes) -> float:
 
 
 def pack_number(number: float) -> bytes:
-    """Encode *number* in MessagePack: as an integer or in single precision if that is exact."""
+    """Encode *number* in MessagePack. A float is given single precision if that loses nothing."""
     if type(number) is float:
         single = _little_endian("f", number)
         if struct.unpack("<f", single) == (number,):
@@ -45,7 +46,7 @@ def pack_number(number: float) -> bytes:
 
 
 def unpack_number(packed: bytes) -> float:
-    """Invert :func:`pack_number`. As in Redis, an integer from 2^63 on wraps around."""
+    """Invert :func:`pack_number`. As in Redis, integers of 2^63 or more become negative."""
     if packed.startswith(_UNSIGNED_LONG_MARK):
         return float(int.from_bytes(packed[1:], signed=True))
     return float(msgpack.decode(packed))

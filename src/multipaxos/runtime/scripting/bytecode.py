@@ -1,5 +1,5 @@
 """
-Finds Lua functions whose call would corrupt the memory of Lua 5.1, and so of the server.
+Detects Lua functions that would corrupt the server's memory if Lua 5.1 called them.
 
 When Lua calls a function that uses ``...``, it pads the missing arguments without checking that
 they fit on its stack (CVE-2014-5461). The stack has a few slots to spare, so a function with only a
@@ -17,7 +17,7 @@ _INTEGER, _SIZE = Struct("i"), Struct("N")
 _USES_DOTS = (2, 3)
 _STRING = 4
 _CONSTANT_BYTES = {0: 0, 1: 1, 3: 8}
-"""The size of a constant in the bytecode, by Lua's number for its type: nil, boolean or number."""
+"""The size in bytes of a bytecode constant, by Lua type code: 0 is nil, 1 boolean and 3 number."""
 
 
 def is_safe(dump: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""Finds the keys in which two states differ, without visiting all of them."""
+"""Finds the keys that differ between two versions of the data, without visiting every key."""
 
 from gc import get_referents
 from typing import Any
@@ -12,10 +12,11 @@ _IS_COMPILED = Map.__module__ == "immutables._map"
 
 def changed_keys(old: Entries, new: Entries) -> set[str]:
     """
-    Return the keys whose entries in *old* and *new* may differ, or that only one of them has.
+    Return the keys that were added, removed or possibly changed between *old* and *new*.
 
-    A Map is a tree that shares all unchanged branches with the Map that it was made from, so shared
-    branches are skipped. The library does not expose its branches, but ``gc.get_referents`` does.
+    An ``immutables.Map`` is a tree, and a modified copy shares all unchanged branches with the
+    original. This function skips the shared branches. The library does not expose the branches, so
+    they are found with ``gc.get_referents``.
     """
     before: list[Any] = [old] if _IS_COMPILED else [*old]
     after: list[Any] = [new] if _IS_COMPILED else [*new]

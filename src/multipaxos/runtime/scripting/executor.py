@@ -59,18 +59,21 @@ CHECK_SECONDS = 0.01
 COMMAND_SECONDS = 1e-4
 """The processor time that a script is granted for each command that it calls."""
 WORK_SECONDS = 4e-9
-"""The extra processor time that a script gets per nanosecond of its commands' estimated work."""
+"""
+The seconds added to a script's time limit for each nanosecond that its commands are estimated to
+take. In other words, the limit grows by four times the estimate.
+"""
 ALL_WORK_SECONDS = 10
 """
-The maximum total time that a script is granted for its commands' work; see WORK_SECONDS.
+The most seconds that can be added to a script's time limit for the estimated cost of its commands.
 
-This limit makes sure that a loop of costly commands is stopped soon.
+This cap makes sure that a loop of costly commands is stopped soon. See WORK_SECONDS.
 """
 PATTERN_WORK_MAX = 10_000_000
 """
-The most estimated nanoseconds that a script's PUBLISH spends on matching one pattern.
+The limit, in nanoseconds, on the estimated time to match a channel name against one pattern.
 
-The subscribers of a costlier pattern are left out of the count that it returns.
+When a script calls PUBLISH, the reply does not count subscribers whose pattern exceeds this limit.
 """
 
 NO_SCRIPT = resp.error("NOSCRIPT No matching script. Please use EVAL.")
@@ -82,14 +85,15 @@ _SHAPELESS = int, Failure
 
 
 class Executor:
-    """Executes runs one after the other, with one Lua interpreter. Each thread has its own."""
+    """Runs scripts one at a time in a Lua interpreter. Each thread has its own Executor."""
 
     def __init__(self, value_bytes_max: int) -> None:
         """Start an interpreter; no value may take more than *value_bytes_max*."""
         self._rules = CommandRules(machine=Dictionary(), value_bytes_max=value_bytes_max)
-        # The commands that can take the fast path in _parse, by their names as a script writes
-        # them. The server need not parse their arguments in order to add something, such as the
-        # current time. The arguments are validated later, when the command runs.
+        # The commands that can take the fast path in _parse, indexed by the name that a script
+        # uses. A command is left out if the server must parse its arguments to add a value of its
+        # own, such as the current time. The fast path does not validate arguments; that happens
+        # when the command runs.
         self._as_given = {
             written: (name, declared)
             for written, (name, *_) in self._rules.names.items()
@@ -121,7 +125,7 @@ class Executor:
         self._began, self._check_at = time.thread_time(), time.monotonic() + CHECK_SECONDS
         self._commands = self._characters = 0
         try:
-            # Let a stop of the script also interrupt the command that it is running, because a
+            # If the run is told to stop, interrupt even the Redis command in progress, because a
             # single command may take seconds.
             abandoning(lambda: run.stop is not None).run(self._perform_task)
         except Exception as error:  # noqa: BLE001 - the script's client gets an error
@@ -186,7 +190,7 @@ class Executor:
     # -- the commands that a script calls ----------------------------------------------------------
 
     def perform(self, words: list[bytes]) -> tuple[Result, Shape]:
-        """Perform the command in *words*; return its result and its reply's shape (RESP types)."""
+        """Run the command in *words*; return its result and the RESP types to encode it with."""
         self._commands += 1
         if self._commands > COMMANDS_MAX:
             raise StoppedError(Stop.COMMANDS)
@@ -300,10 +304,11 @@ class Executor:
 
 def _unless_refused(result: Result) -> Result:
     """
-    Return *result*, or stop the script if it is a REFUSED error.
+    Return *result*, or stop the script if *result* is a REFUSED error.
 
-    That error promises a client that nothing was changed. If the script could catch it, the
-    script's earlier writes would take effect. Stopping the script discards them.
+    A REFUSED error promises the client that nothing was changed. A script that caught the error
+    could pass it on to the client, although the script's earlier writes had taken effect. Stopping
+    the script keeps the promise, because it discards those writes.
     """
     if type(result) is Failure and result.text.startswith("REFUSED"):
         raise StoppedError(Stop.FAULT if result == INTERNAL_ERROR else Stop.COMMAND)
@@ -312,9 +317,9 @@ def _unless_refused(result: Result) -> Result:
 
 def _receivers(task: Task, verb: str, channel: str) -> int:
     """
-    Return the number of subscribers of *channel*, which PUBLISH or SPUBLISH returns.
+    Return the reply to PUBLISH or SPUBLISH: the number of subscribers of *channel*.
 
-    The counts come with *task*, from the server that received the script.
+    The server that received the script from the client has put its subscriber counts into *task*.
     """
     if verb == SPUBLISH:
         return task.shard_channels.get(channel, 0)

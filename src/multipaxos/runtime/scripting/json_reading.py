@@ -1,5 +1,5 @@
 """
-Parses JSON for ``cjson.decode`` with pauses, in which the server can answer its clients.
+Parses JSON for ``cjson.decode``, pausing on long texts so that the server can answer its clients.
 
 Lua's strings are bytes, so the JSON is decoded as Latin-1, with one character for each byte. If it
 were decoded as UTF-8, a single emoji would make Python use four bytes for every character.
@@ -28,14 +28,12 @@ The length is limited because no other thread can run while Python's C scanner p
 """
 KEYS_AT_ONCE = 2**17
 """
-A text with up to this many object keys is parsed with Python's fast scanner, written in C.
+The most object keys that a JSON text may have and still be parsed by Python's fast C scanner.
 
-With more, the slow scanner is used, because it lets other threads run meanwhile.
+A text with more keys goes to the slower pure-Python scanner, which lets other threads run.
 """
 PAUSE_SECONDS = 0.01
-"""
-The pause between two passes over a long JSON text, in which the server can answer its clients.
-"""
+"""How long to sleep between passes over a long JSON text, so that the server can answer clients."""
 
 _LAST_ESCAPE = re.compile(rb"(\\u[dD][89abAB]..)?(\\.{0,4})?\Z")
 """
@@ -67,8 +65,9 @@ def _parsed_strictly(text: bytes) -> object:
         raise ExcessError(message)
     if len(text) <= JSON_ITEMS_MAX:
         return _QUICK_DECODER.decode(_characters(text))
-    # The first count is quick but too high, because it includes commas and brackets inside strings.
-    # The exact count is needed only if the first count exceeds the limit.
+    # Estimate the number of items by counting commas and opening brackets. Counting them in the
+    # whole text is quick, but includes those inside strings. Only if that count exceeds the limit
+    # do we count again, skipping the strings.
     if all(_count(way(text), b",[{") > JSON_ITEMS_MAX for way in (_pieces, _outside_strings)):
         message = "Found too many items"
         raise ExcessError(message)
@@ -135,7 +134,7 @@ def _outside_strings(text: bytes) -> Iterator[bytes]:
 
 
 def _characters(text: bytes) -> str:
-    """Decode *text* as Latin-1, with each Unicode escape beyond ASCII replaced by its UTF-8."""
+    """Decode *text* as Latin-1, after replacing non-ASCII Unicode escapes with UTF-8 bytes."""
     if 0 in text:
         raise ValueError("a zero byte ends the text for cjson")
     if len(text) <= PIECE_CHARACTERS and rb"\u" not in text:

@@ -41,7 +41,7 @@ _NUMBER = re.compile(
     rb"|(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:e[-+]?[0-9]++)?|inf(?:inity)?|nan(?:\(\w*+\))?)",
     re.IGNORECASE,
 )
-"""Matches every number that ``strtod`` in C accepts, which is what cjson uses."""
+"""Matches every number that C's ``strtod`` accepts, since cjson parses numbers with ``strtod``."""
 _INVALID_NUMBER = re.compile(rb"\+|-?(?:0[x0-9]|inf|nan)", re.IGNORECASE)
 """
 Matches the start of a number that cjson accepts only with its setting ``decode_invalid_numbers``.
@@ -122,7 +122,7 @@ def _number_of(number: re.Match[bytes]) -> float:
 
 
 def _value(first: _Token, left: Iterator[_Token]) -> object:
-    """Return the value that begins with the token *first*, taking its other tokens from *left*."""
+    """Parse the value that starts with the token *first*. The iterator *left* supplies the rest."""
     if first.kind == "T_ARR_BEGIN":
         return [_value(token, left) for token in _items(left, "T_ARR_END", "array")]
     if first.kind == "T_OBJ_BEGIN":
@@ -141,7 +141,8 @@ def _items(left: Iterator[_Token], closing: str, name: str) -> Iterator[_Token]:
     """
     Yield the first token of each item of an array or an object.
 
-    The caller must take the item's other tokens from *left* before it asks for the next item.
+    *left* iterates over the remaining tokens. The caller must consume the rest of each item from
+    that iterator before it asks for the next item.
     """
     token = next(left)
     if token.kind == closing:

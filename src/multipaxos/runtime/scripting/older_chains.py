@@ -1,18 +1,19 @@
 """
-Runs scripts in a cluster that has not yet switched to version 7 of the state machine.
+Runs *jobs* (clients' requests to run scripts) while the state machine is older than version 7.
 
-There, the server that proposes a request may be too old to run scripts. So the server that receives
-a script runs it on its own state. It then submits the writes as a transaction, on condition that
-all that the script has read is unchanged. If the condition fails, which is a *conflict*, the script
-runs again.
+In newer clusters, a script is run by the server that proposes it for the replicated log. In an
+older cluster, that server may be too old to run scripts. So the server that receives a job runs it
+on its own copy of the data. It then submits the writes as a transaction, which takes effect only if
+the data that the job read is still unchanged. If that data has changed, the job has had a
+*conflict* and runs again.
 
 With retries alone, a follower's script might have a conflict every time. So a server that has had a
 conflict writes a *ticket* into the replicated log, as release 0.5.0 does. The tickets form a queue,
-and while it is not empty, only the owner of the first ticket runs scripts. Tickets only save work:
-the conditions alone make this safe.
+and while it is not empty, only the owner of the first ticket runs scripts. Tickets merely avoid
+wasted work: the transaction's conditions alone ensure correctness.
 
-A *job* is a client's request to run scripts. A *note* is a request that changes nothing, and only
-passes a text to all servers through the replicated log.
+A *note* is a request that changes nothing, and only passes a text to all servers through the
+replicated log.
 """
 
 from collections import deque
@@ -50,16 +51,17 @@ from multipaxos.runtime.scripting.threads import Threads
 
 CONFLICTS_TOGETHER = 8
 """
-The number of conflicts after which a job is run alone.
+The number of conflicts after which a job is run alone, and no longer in a batch with other jobs.
 
-Another job in its batch may have caused them.
+A conflict means that data which the batch read was changed before the batch's writes took effect.
+Running the job alone may help, because another job in the batch may have caused the conflicts.
 """
 CONFLICTS_MAX = 32
 TURN_SECONDS = 0.25
 """
-How long a ticket may be first in the queue.
+The longest turn that a server gets when the servers queue up to run scripts one at a time.
 
-It is then dropped, because its server may have crashed.
+After this time the server loses its place at the front of the queue, because it may have crashed.
 """
 
 _TURN = "multipaxos:turn"
@@ -73,13 +75,13 @@ class _Attempts:
 
     job: ScriptJob
     conflicts: int = 0
-    """How often its writes were refused because something that it had read has changed."""
+    """How often the job's writes were refused because data that the job had read had changed."""
     knows_time: bool = False
     """
-    Whether a write has reached the replicated log since the job arrived.
+    Whether we have refreshed the replicated log's clock since the job arrived.
 
-    Scripts take the current time from the log, whose clock is set by each write. Only after a new
-    write is that clock recent enough for a script that reads a time to live.
+    Scripts take the current time from that clock, which advances only when something is written to
+    the log. A script that reads a key's TTL needs a recent time, so a dummy write is made for it.
     """
 
 
@@ -101,11 +103,19 @@ class ConditionalScripts:
         self._waiting: deque[_Attempts] = deque()
         """The jobs that wait to run, in order."""
         self._ticket_queue: list[str] = []
-        """The client ids of the servers that have a ticket. The first of them may run scripts."""
+        """
+        The servers that are queuing for a turn to run scripts. It is the first one's turn now.
+
+        Each server is listed by the client id that it used for its request to join the queue.
+        """
         self._is_busy = False
-        """Whether a batch or a note of this server is in progress."""
+        """Whether a batch of jobs, or a request to join or leave the queue, is in progress."""
         self._needs_ticket = False
-        """Whether this server has had a conflict, and must get a ticket before its next batch."""
+        """
+        Whether this server must queue for a turn before it runs its next batch of scripts.
+
+        It is set when a batch fails because another write has changed data that the batch read.
+        """
         self._next, self._poll, self._turn_end = Timeout(), Timeout(), Timeout()
 
     def add(self, job: ScriptJob) -> None:
@@ -115,9 +125,10 @@ class ConditionalScripts:
 
     def learn(self, update: Update) -> None:
         """
-        Update the queue of tickets if the logged *update* adds or withdraws one.
+        Update the queue of servers that take turns to run scripts, if *update* concerns it.
 
-        A new ticket replaces its owner's earlier one.
+        *update* is a request from the replicated log. It may add a server at the back of the queue
+        (giving up any earlier place), or remove a server from the queue.
         """
         text = text_of_note(_TURN, update.command)
         if text is not None:
@@ -169,7 +180,8 @@ class ConditionalScripts:
         replica = self._server.replica
         count = 1 if self._waiting[0].conflicts >= CONFLICTS_TOGETHER else STEPS_TOGETHER
         taken = [self._waiting.popleft() for _ in range(min(count, len(self._waiting)))]
-        # Update the replica's time. It is that of its last event, which may be long ago.
+        # Bring the replica's time up to date. It was last set when the replica handled an event,
+        # which may have been long ago.
         replica.now = self._server.driver.clock.seconds()
         machine = cast("KeyedMachine", inner(replica.machine).at(replica.time_to_read_at()))
         runs = [Run(one.job.task, one.job.sources) for one in taken]
@@ -196,8 +208,9 @@ class ConditionalScripts:
             return
         self._writes.submit(transaction, partial(self._decided, runs))
         if self._notes.client in self._ticket_queue:
-            # Take a new ticket if other servers wait. Also take one after a conflict, because
-            # writes that were submitted before our ticket may make this attempt fail too.
+            # End our turn to run scripts, but rejoin the queue at the back if other servers are
+            # waiting. Also rejoin if one of these jobs has failed before: writes that were
+            # submitted before our turn began may make this attempt fail too.
             stays = self._ticket_queue[1:] or any(one.conflicts for one in runs)
             self._notes.submit(_TICKET if stays else _NO_TICKET, lambda _: None)
 
@@ -233,9 +246,10 @@ def _state_after(run: Run) -> SizedState:
 
 def _conditions_of(workspaces: Sequence[Workspace]) -> list[Command] | None:
     """
-    Return conditions that hold if the scripts of *workspaces* would read the same again.
+    Return conditions that check that the data which the scripts have read is still unchanged.
 
-    The scripts have run one after the other. Return None if they have read too much to be checked.
+    *workspaces* records what the scripts read and wrote, in the order in which they ran. Returns
+    None if they read too much data to check.
     """
     if not workspaces:
         return []

@@ -1,22 +1,23 @@
 """
-Runs the scripts that this server proposes; see :mod:`multipaxos.chain.evaluation`.
+Runs the Lua scripts whose writes this server will propose for the replicated log.
 
-The *chain* is the log that the servers replicate, and a *link* is one of its entries. A *task* is
-what a client has sent: one script, or a transaction that contains scripts. A *run* is one execution
-of a task.
+That log is called the *chain*, and a *link* is one of its entries. A *task* is what a client has
+sent: one script, or a transaction that contains scripts. A *run* is one execution of a task. See
+also :mod:`multipaxos.chain.evaluation`.
 
 A script runs on the state that the next link will be applied to, and sees that link's timestamp as
-the current time. The script's writes and reply, called its *effects*, then go into that link
-instead of the script. If a script is slow, the server goes on serving reads and other servers, and
-later writes to the script's keys wait.
+the current time. The script's writes and reply are called its *effects*. The link holds these
+effects, not the script. If a script is slow, the server goes on serving reads and other servers,
+but later writes to the script's keys wait.
 
-Short writes to other keys do not wait, because locks would otherwise expire during a long script.
-Such a write *passes* the script: it goes into an earlier link.
+Short writes to other keys do not wait, because clients could otherwise not renew their locks during
+a long script. Such a write *passes* the script: it goes into an earlier link.
 
 Passing does not break linearizability, because a slow script is checked when it ends. Its effects
-are proposed only if it would do the same on the newer state: none of the keys that it has used has
-changed or expired, and it has read neither a time nor all keys. Otherwise the effects are dropped,
-and the script runs again. So the choice of the writes that pass affects only progress, not safety.
+are proposed only if it would do the same on the newer state. That requires two things. First, none
+of the keys that it has used has changed or expired. Second, it has read nothing that depends on the
+clock or on the whole keyspace. If the check fails, the effects are dropped, and the script runs
+again. So letting the wrong write pass can delay a script, but cannot make its result wrong.
 """
 
 from collections.abc import Callable, Sequence
@@ -60,15 +61,17 @@ No script starts during the pause.
 """
 RUNS_MAX = 4
 """
-The maximum number of runs of one slow script. If the last is outdated too, the script is refused.
+The maximum number of times that one slow script is run.
 
-This server lets no write pass the last run, so only a link from another server can outdate it.
+A slow script runs again if the data that it has read has changed in the meantime. If that happens
+even during the last run, the script is refused. This server holds back all writes during the last
+run, so only a log entry from another server can change the data then.
 """
 
 
 @dataclass(slots=True, eq=False)
 class SlowScript:
-    """A script that was still running when the server stopped waiting for it."""
+    """A script that did not end within the short time for which the event loop waits for it."""
 
     update: Update
     """The request that holds the script."""
@@ -80,7 +83,11 @@ class SlowScript:
     runs: int
     """How many times the script has been run, including this run."""
     used_before: set[str] | None
-    """The keys that its earlier runs have used; None if no write may pass this run."""
+    """
+    The keys that the script has used in its earlier runs. Writes to them must wait for this run.
+
+    None means that all writes must wait.
+    """
     has_ended: bool = False
     """
     Whether the server has noticed the end of the run.
@@ -97,7 +104,7 @@ class SlowScript:
 
 class ScriptRunner:
     """
-    Runs the scripts that are about to be proposed, and returns their effects to the protocol.
+    Runs scripts just before they are proposed, and gives their writes to the replication protocol.
 
     It implements :class:`~multipaxos.chain.evaluation.Evaluator`.
     """
@@ -114,12 +121,16 @@ class ScriptRunner:
         self._slow: SlowScript | None = None
         self._poll = Timeout()
         self._waited_seconds = 0.0
-        """How long the server's loop has waited for scripts since the last pause."""
+        """
+        How long the event loop has been blocked, in total, while it waited for scripts.
+
+        When this grows too large, no script may start for a moment, and the count restarts at 0.
+        """
         self._pause_turns = 0
         """
-        For how many more turns of the event loop no script may start.
+        The number of turns of the event loop that must pass before another script may start.
 
-        Clients, other servers and other writes are served during this pause.
+        This pause lets the server attend to its clients, to other servers and to ordinary writes.
         """
 
     def close(self) -> None:
@@ -135,11 +146,16 @@ class ScriptRunner:
         return self._slow is not None
 
     def prepare(self, request: Command) -> None:
-        """Parse the long script *request* ahead of time. The result is cached in the request."""
+        """Parse *request*, which holds a long script, in advance. The request caches the result."""
         task_in(request)
 
     def is_held(self, update: Update) -> bool:
-        """Tell whether *update* must wait for a slow script, or for the end of a pause."""
+        """
+        Tell whether *update* must wait before it is proposed.
+
+        Any update may have to wait for a slow script. In addition, after scripts have held up the
+        event loop, further scripts must wait for a moment.
+        """
         slow, request_id = self._slow, update.request_id
         if slow is not None and (slow.has_ended or request_id == slow.update.request_id):
             return not (slow.has_ended and request_id == slow.update.request_id)
@@ -152,11 +168,13 @@ class ScriptRunner:
         self, requests: Sequence[Update], before: Snapshot, time: int, is_unwritten: IsUnwritten
     ) -> list[Evaluated]:
         """
-        Run the first scripts in *requests*, as many as end in time, and return their effects.
+        Run the scripts in *requests* in order, and return the writes and replies of those that end.
 
-        *before* is the state that the next link will be applied to. *time* is that link's
-        timestamp, which the scripts see as the current time. *is_unwritten* checks the keys of a
-        WATCH.
+        The server waits for them only briefly, so the result may cover just the first few.
+
+        *before* is the state that the next log entry will be applied to. *time* is that entry's
+        timestamp, which the scripts see as the current time. *is_unwritten* tells whether the keys
+        of a WATCH are unchanged.
         """
         scripts, slow = [*filterfalse(self.is_held, requests)], self._slow
         if not scripts:
@@ -189,10 +207,13 @@ class ScriptRunner:
         earlier: SlowScript | None,
     ) -> list[Evaluated]:
         """
-        Run the *tasks* of *scripts* in order, and return the effects of those that end in time.
+        Run *tasks* in order, and return the writes and replies of those that end quickly.
 
-        A script that is still running when the server stops waiting becomes the slow script.
-        *earlier* is the outdated run of the same script, if there was one.
+        *scripts* are the requests that the tasks were parsed from. The server waits only briefly.
+        A script that is still running after that is kept in ``_slow``, unless one is there already.
+
+        If the first script is being run again because its data has changed, *earlier* is its
+        previous run.
         """
         server, sized = self._server, before.tally()
         machine, began_at = server.replica.machine, server.driver.clock.seconds()
@@ -216,8 +237,9 @@ class ScriptRunner:
                 self._note_end(run)
                 done.append(Evaluated(script, *settlement.effects[run]))
             else:
-                # This script has tried to pass the slow one, but writes to its keys or is slow
-                # itself. So it must wait. The runs after it have seen its writes, and are dropped.
+                # This script was to be proposed ahead of the slow script. But it writes to the slow
+                # script's keys, or is slow itself, so it must wait. Drop the later runs of the
+                # batch too, because they have seen its writes.
                 batch.begun[-1].stop = Stop.TIME
                 slow.held.add(script.request_id)
                 break
@@ -232,9 +254,10 @@ class ScriptRunner:
     def _may_pass(self, slow: SlowScript, update: Update) -> bool:
         """Tell whether *update* may be proposed while the script *slow* is still running."""
         workspace, command = slow.run.workspace, update.command
-        # A write that passes advances the log's clock, so a key that the script has read may
-        # expire, and the script must then run again. The first run takes that risk, so that locks
-        # can be renewed. Later runs do not, or keys that keep expiring could defeat every run.
+        # A write that is proposed ahead of the script advances the log's clock. A key that the
+        # script has read may then expire, which forces the script to run again. We take that risk
+        # during the first run, so that clients can renew their locks. During later runs, writes
+        # wait once such a key is due to expire, or else the script might never succeed.
         seconds = self._server.driver.clock.seconds() - slow.began_at if slow.runs > 1 else 0
         time = workspace.time + int(seconds * SECOND)
         if slow.used_before is None or not workspace.may_be_moved_to(time):
@@ -254,9 +277,10 @@ class ScriptRunner:
 
     def _conclude(self, slow: SlowScript, before: Snapshot, time: int) -> Evaluated | None:
         """
-        Return the effects of the ended script *slow*, for the link that follows *before*.
+        Return the writes and the reply of a slow script that has ended, for the next log entry.
 
-        Return None if it must run again, because what it has read has changed.
+        *before* is the state that this entry will be applied to. Return None if the script must
+        run again, because the data that it has read has changed.
         """
         run, workspace = slow.run, slow.run.workspace
         # Give the script's link the timestamp that the script has seen. But timestamps never go
@@ -273,18 +297,22 @@ class ScriptRunner:
         return Evaluated(slow.update, effects, result, time=time)
 
     def _check(self) -> None:
-        """Check on the slow script and count down the pause; then propose what need not wait."""
+        """
+        Check on the slow script, and count down the pause during which no script may start.
+
+        Then propose the queued requests that no longer have to wait.
+        """
         replica, driver, slow = self._server.replica, self._server.driver, self._slow
         if driver.halted:
             return
-        # This server may be proposing although the chain names another master. If that master has
+        # Ask may_propose() even if another server is the master (the leader): if that master has
         # failed, every server proposes its own requests.
         is_proposer = replica.leader() in (None, replica.uid) or replica.may_propose()
         are_busy = self._threads.are_busy()
         self._pause_turns = max(self._pause_turns - 1, int(are_busy))
         if slow is not None and not (is_proposer and slow.update.request_id in replica.queue):
             self._drop_slow()
-            # The writes that have waited go before the next script.
+            # Start no script for a moment, so that the writes that have waited are proposed first.
             self._pause_turns = PAUSE_TURNS
         elif slow is not None:
             if not slow.run.is_done and driver.clock.seconds() > slow.began_at + WAIT_SECONDS_MAX:
@@ -314,9 +342,9 @@ def _keys_to_hold(outdated: SlowScript) -> set[str] | None:
 
 def _up_to_a_later_watch(tasks: Sequence[Task]) -> list[Task]:
     """
-    Return the first of *tasks*, and those after it until one has a WATCH.
+    Return *tasks*, cut off before the first task that has a WATCH, not counting ``tasks[0]``.
 
-    Watched keys are checked only against earlier links, so a task with a WATCH must come first in
-    its link.
+    Watched keys are checked only against earlier log entries, so a task with a WATCH must come
+    first in its entry.
     """
     return [tasks[0], *takewhile(lambda task: task.watch() is None, tasks[1:])]

@@ -23,8 +23,8 @@ class Run:
     """
     One execution of a task.
 
-    The server's thread may set ``stop`` at any time. It may rely on the other results only once
-    ``is_done`` is true.
+    The server's thread may set ``stop`` at any time. It must wait until ``is_done`` is true before
+    it relies on the run's results, such as ``replies``.
     """
 
     task: Task
@@ -34,11 +34,12 @@ class Run:
     """The private copy of the state for this run. The batch sets it when the run begins."""
     replies: list[bytes] | None = None
     """
-    The encoded reply to each script or command of the task; None if a condition of its transaction
-    has failed.
+    The encoded replies, one for each script or command of the task.
+
+    This is None if the task is a transaction that was aborted, as when a watched key has changed.
     """
     logged: list[Command] = field(default_factory=list)
-    """The descriptions of its writes for the audit log."""
+    """The run's writes, in the form in which the audit log records them."""
     stop: Stop | None = None
     """Why the run was stopped, if it was. Setting this ends the run."""
     unknown_command: str = ""
@@ -66,9 +67,10 @@ class Batch:
         self, runs: Sequence[Run], machine: KeyedMachine, before: SizedState, settle: Settle
     ) -> None:
         """
-        Prepare *runs* for *machine*, beginning with the state *before*.
+        Prepare to execute *runs* on the state machine *machine*.
 
-        *settle* is called after each run, in the thread that executes it.
+        *before* is the state that the first run starts from. *settle* is called after each run, in
+        the thread that executed the run, and returns the state for the next one.
         """
         self.begun = list(runs[:1])
         """The runs that have begun. Only the last of them may still be running."""
@@ -80,10 +82,10 @@ class Batch:
 
     def work(self, execute: Callable[[Run], bool]) -> None:
         """
-        Execute and settle the runs in order.
+        Execute the runs in order, and pass each finished run to the batch's ``settle`` callback.
 
-        *execute* performs one run, and returns whether there is time for another. The loop also
-        ends if *settle* returns None, or after :meth:`close`.
+        *execute* performs one run, and returns whether there is time for another. The loop ends
+        early if there is no time, if ``settle`` returns None, or if :meth:`close` was called.
         """
         for run in self.begun:
             has_time = execute(run)

@@ -34,7 +34,7 @@ GARBAGE_BYTES_MAX = 16 * 2**20
 """If Lua uses more memory than this after a script, its garbage is collected at once."""
 ITEMS_TOGETHER = 1000
 """
-The maximum number of strings in an array that is copied to Lua in one piece.
+The maximum number of an array's strings that are copied to Lua at once.
 
 A longer array stays in Python, or is passed in parts of this length: see ``arrays.lua``.
 """
@@ -42,7 +42,9 @@ ITEM_BYTES = 64
 """The estimated bytes of memory that an item of an array takes, apart from its characters."""
 ITEMS_AT_ONCE = 16
 """
-The longest list that is copied to Lua without checking in between whether the script must stop.
+The maximum length of a list that is copied to Lua without interruption.
+
+For a longer list, the sandbox checks before each item whether the script must stop.
 """
 
 _NO_COMMAND = Failure("ERR Please specify at least one argument for this redis lib call")
@@ -96,7 +98,11 @@ class Sandbox:
         """Start an interpreter whose ``redis.call`` is served by *host*."""
         self._host = host
         self._gathered: list[object] = []
-        """The words of the script's next command, if it has too many to pass in one call."""
+        """
+        The name and arguments of the script's next Redis command, if it has very many arguments.
+
+        Lua then sends them to Python in several parts, which are collected here.
+        """
         self._compiled: dict[str, Any] = {}
         """The compiled scripts, by the SHA-1 of their sources."""
         self._compiled_bytes = 0
@@ -165,9 +171,10 @@ class Sandbox:
 
     def run(self, digest: str, keys: list[bytes], arguments: list[bytes], version: int) -> bytes:
         """
-        Run the script *digest*, and return its reply in that *version* of RESP.
+        Run the script whose SHA-1 is *digest*, and return its encoded reply.
 
-        :meth:`compile` must have been called for it just before.
+        *version* is the RESP version of the reply. :meth:`compile` must have been called for the
+        script just before.
         """
         script, table, self._gathered = self._compiled[digest], self._list_of, []
         is_long, self._array_bytes = len(arguments) > ITEMS_TOGETHER, 0
@@ -187,7 +194,8 @@ class Sandbox:
         try:
             return function(*arguments)
         except LuaError:
-            # If the script was stopped for another reason, the host keeps that earlier reason.
+            # Assume that the script ran out of memory. If the host has already recorded a reason
+            # for stopping the script, it keeps that reason.
             self._host.stop(Stop.MEMORY)
             return None
         finally:
@@ -221,9 +229,10 @@ class Sandbox:
 
     def _call(self, version: int, *arguments: Any) -> tuple[Any, ...]:
         """
-        Run the command of a ``redis.call``, for a script that uses this *version* of RESP.
+        Run the command that a script has passed to ``redis.call``.
 
-        Return its result as the arguments of ``as_reply`` in ``sandbox.lua``.
+        *version* is the RESP version that the script uses. The returned tuple holds the command's
+        result; ``sandbox.lua`` passes the tuple's items to its function ``as_reply``.
         """
         if self._gathered:
             arguments, self._gathered = arguments or tuple(self._gathered), []
@@ -293,12 +302,12 @@ class Sandbox:
         """
         for item in items:
             if self._host.must_stop():
-                # Any reason will do here, because the host keeps the one that it has recorded.
+                # The host already knows why the script must stop, so it will ignore Stop.TIME.
                 raise StoppedError(Stop.TIME)
             yield item
 
     def _parse_json(self, text: bytes, depth_max: int, leniency: bytes) -> tuple[Any, bytes | None]:
-        """Parse the JSON *text*; return its Lua value and None, or None and an error message."""
+        """Parse the JSON *text*; return ``(lua_value, None)``, or ``(None, message)`` on error."""
         try:
             parsed = parsed_json(text, takes_invalid_numbers=leniency == b"on")
             return self._from_json(parsed, depth_max), None
@@ -322,12 +331,12 @@ class Sandbox:
 
 
 def reason_for(error: Exception) -> Stop:
-    """Return why *error* stops a script, and report it if it is a bug of ours."""
+    """Map *error* to a reason for stopping the script, and report errors that are our own bugs."""
     if isinstance(error, StoppedError | MemoryError):
         return error.reason if isinstance(error, StoppedError) else Stop.MEMORY
     if not isinstance(error, AbandonedError):
-        # An AbandonedError is no bug: it means that the script was already stopped for another
-        # reason.
+        # Report the error as a bug. An AbandonedError is exempt, because it only means that the
+        # script had already been stopped.
         contain(error)
     return Stop.FAULT
 
@@ -345,7 +354,7 @@ def _spelled(number: float) -> bytes:
 
 
 def _field_of(result: bool | str | Failure, shape: Shape) -> dict[bytes, bytes | float]:  # noqa: FBT001
-    """Return the only field of the table that stands for an error, a status or a double."""
+    """Return the contents of the one-field Lua table for an error, status or double reply."""
     if isinstance(result, Failure):
         return {b"err": result.text.encode(errors="backslashreplace")}
     if shape is DOUBLE:

@@ -37,10 +37,10 @@ class Scripts(ScriptRequests):
         self, server: Node, threads: Threads, count_subscribers: Callable[[Task], None]
     ) -> None:
         """
-        Run Lua in *threads*.
+        Set up scripting for *server*. The scripts will run in *threads*.
 
-        A PUBLISH in a script returns a number of subscribers. *count_subscribers* is called with
-        each task before it is submitted, and stores those numbers in the task.
+        *count_subscribers* is called with each task before the task is submitted. It stores the
+        current subscriber counts in the task, so that a PUBLISH in a script can return them.
         """
         super().__init__(server.requests, server.reactor, SourceCache())
         self._server, self._threads, self._count_subscribers = server, threads, count_subscribers
@@ -49,10 +49,11 @@ class Scripts(ScriptRequests):
 
     def learn(self, transaction: Update) -> None:
         """
-        Cache the script source that a decided *transaction* announces, if it announces one.
+        Inspect a *transaction* from the replicated log, and cache any script source that it holds.
 
-        The transaction may instead carry a ticket, with which the servers of an older cluster take
-        turns at running scripts; see ``older_chains.py``.
+        The transaction is also passed to the code that runs scripts in clusters that have not been
+        upgraded. Their servers use the log to take turns at running scripts; see
+        ``older_chains.py``.
         """
         if not is_effects(transaction.command):
             self._conditional.learn(transaction)

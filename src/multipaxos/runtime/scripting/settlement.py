@@ -29,19 +29,27 @@ Once it is reached, the remaining scripts wait for the next entry.
 """
 WORK_FACTOR = 4
 """
-The factor by which a script's writes may exceed the work limit of an equally long transaction.
+The ratio of a script's work limit to that of an ordinary transaction of the same length.
+
+*Work* is the estimated processor time that is needed to apply the writes.
 """
 
 
 class Settlement:
     """
-    Computes the effects of the runs in one batch.
+    Computes the effects of a batch of scripts that run one after the other.
 
-    This happens in the scripts' thread, so it must not use any object of the server.
+    Its work is done in the thread that runs the scripts, so this class must not touch any object
+    that belongs to the server's main thread.
     """
 
     def __init__(self, machine: StateMachine, *, quota_mib: int, limit: Limit) -> None:
-        """Keep the state within the quota *quota_mib*, if any, and this server's memory *limit*."""
+        """
+        Prepare to compute effects, subject to two limits on the size of the stored data.
+
+        *quota_mib* is the cluster's quota in MiB, or 0 for none. *limit* is the size that this
+        server's memory allows.
+        """
         self.effects: dict[Run, tuple[Command, Command, Application | None]] = {}
         """
         Three things for each run. First, the transaction that replaces the script in the log.
@@ -59,9 +67,10 @@ class Settlement:
         """
         keys, machine, share = run.workspace, self._machine, 0.0
         is_at_limit = run.stop is None and self._is_at_limit(keys)
-        # A coalesced run combines the scripts of several clients. Stop it, so that they are sent
-        # again one by one, in two cases: the audit log must name each script's user, or the state
-        # is near a size limit, which applies to each script separately.
+        # A coalesced run combines the scripts of several clients. Stopping it makes the server
+        # submit those scripts again one by one. That is necessary if the run has writes for the
+        # audit log, which must name each script's user. It is also necessary if the data has
+        # exceeded a size limit during the run, because each script must be checked separately.
         if run.task.is_coalesced and (run.logged or is_at_limit):
             run.stop = run.stop or Stop.COALESCED
         if run.stop is None and is_at_limit and keys.growth > 0:
@@ -81,8 +90,8 @@ class Settlement:
                 self._quota_mib, machine, keys.before, command, keys.time, ran=keys
             )
         elif run.stop is None:
-            # Compute and cache the keys in this thread, so that the event loop need not go through
-            # all the writes.
+            # keys_used() goes through all the writes and caches its result. Call it in this thread,
+            # so that the event loop does not have to do that work later.
             keys.keys_used()
         self.effects[run] = command, result_in(command), application
         self._characters_left -= characters_in(command)
@@ -105,8 +114,8 @@ def _effects_of(run: Run) -> Command:
     """
     Return the transaction with the writes and the reply of *run*.
 
-    If the writes are too large, or too much work for all servers to apply, mark the run as stopped
-    and leave them out.
+    Every server will have to apply these writes. If that would take too long, or if the writes are
+    too large, mark the run as stopped and return a transaction without them.
     """
     if run.stop is None:
         writes, work = run.workspace.joined_writes()

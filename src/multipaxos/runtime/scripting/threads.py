@@ -79,7 +79,7 @@ class Threads:
             inbox.put(None)
 
     def _start(self) -> "_Inbox | Stop":
-        """Start a thread and return its queue, or else the reason to refuse scripts."""
+        """Start a thread and return its queue. If no thread can be started, return the reason."""
         if why_no_lua():
             return Stop.NO_LUA
         if len(self._all) >= THREADS_MAX:

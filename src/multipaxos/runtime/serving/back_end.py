@@ -1,8 +1,8 @@
 """
 What a server offers to the Redis front end, which serves its clients.
 
-A *link* is an entry of the replicated log. A server is *cut off* if no majority answers it, or if
-it stays behind.
+A *link* is an entry of the replicated log. A server is *cut off* if it gets no answers from a
+majority of the cluster, or if it lags behind that log and fails to catch up.
 """
 
 from collections.abc import Callable, Collection, Generator, Mapping
@@ -68,7 +68,7 @@ subscriptions.
 
 class ServerBackEnd:
     """
-    Serves the front end's requests from this server's state and its part in the Paxos protocol.
+    Serves the front end's requests, either from this server's own state or through Paxos.
 
     It implements :class:`~multipaxos.front_end.back_end.BackEnd`.
     """
@@ -107,7 +107,7 @@ class ServerBackEnd:
         self.scripts.runner.on_ignored_error = self._note_ignored_error
         self.waiters = Waiters(node, node.reactor)
         self.backups: set[object] = set()
-        """The backups in progress."""
+        """The ``BackupSender`` of each connection that is downloading a backup."""
         self._announcer = Announcer(node, port.channels)
         port.channels.on_change = self._audience_changed
 
@@ -124,7 +124,7 @@ class ServerBackEnd:
         return self.node.driver.halted
 
     def role(self) -> Role:
-        """Return this server's role."""
+        """Return this server's role: whether it leads the cluster, or which master it follows."""
         return self.node.role()
 
     def why_unavailable(self, received_at: float) -> str | None:  # noqa: ARG002 - for a proxy
@@ -134,7 +134,11 @@ class ServerBackEnd:
     def answer(  # noqa: PLR0911 - a case for each question
         self, question: Ask | ReadStale, caller: ConnectionState
     ) -> resp.Reply | resp.Pieces:
-        """Answer a *question* that needs no other server, or raise RefusedError."""
+        """
+        Answer a *question*, such as INFO, that this server can answer without asking the others.
+
+        Raise RefusedError if the request must be refused.
+        """
         node, rights = self.node, caller.login.rights
         if shows_data(question) and is_dismissed(node.replica):
             return NO_DATA_HERE
@@ -159,9 +163,10 @@ class ServerBackEnd:
         self, request: Command, outcome: Chosen
     ) -> Generator[bytes, None, Chosen] | None:
         """
-        Return a generator that puts the number of receivers into each PUBLISH's result.
+        Return a generator that fills in how many subscribers each PUBLISH in *request* reaches.
 
-        Return None if *request* publishes nothing, or if no server has subscribers.
+        The generator's return value is *outcome* with those counts as the PUBLISH results. Return
+        None instead of a generator if *request* publishes nothing, or if no server has subscribers.
         """
         if self.census and may_publish(request):
             return with_receivers(self.port, self.census, request, outcome)
@@ -171,7 +176,7 @@ class ServerBackEnd:
 
     @cached_property
     def message_log(self) -> MessageLog:
-        """The newest published messages. They are kept only once a proxy has connected."""
+        """The recently published messages, for proxies. Recording starts when a proxy connects."""
         return MessageLog(self.node)
 
     def info_reply(self, question: Ask, caller: ConnectionState, role: Role) -> resp.Reply:
@@ -202,14 +207,14 @@ class ServerBackEnd:
         elif knows_watches(self.machine):
             check()
         else:
-            # This server may lag and miss a write. With newer versions of the state machine, the
-            # master checks the watched keys again, but with this version it does not. So first
-            # catch up with all acknowledged writes.
+            # This server may lag behind the log and so miss a write. Normally the cluster's leader
+            # checks the watched keys again, but this cluster's state machine is too old for that.
+            # So catch up with all acknowledged writes before checking.
             return node.requests.after_barrier(check)
         return None
 
     def follow_links(self) -> None:
-        """From now on, tell blocked clients and subscribers of each link that is applied."""
+        """From now on, notify blocked clients and subscribers whenever a log entry is applied."""
         change_log = self.node.change_log
         if self._hear not in change_log.followers:
             change_log.followers += (self._hear,)
@@ -248,8 +253,9 @@ class ServerBackEnd:
         """
         Pass *news* on to blocked clients and subscribers.
 
-        The news is that a link was applied, or that links were skipped by copying a peer's state.
-        *keys* are the keys that may have changed; None means any key.
+        An ``Applied`` means that this server has applied a log entry. A ``Changes`` means that it
+        has caught up by copying a peer's state, and so has skipped some entries. *keys* are the
+        keys that may have changed; None means any key.
         """
         channels = self.port.channels
         self.waiters.serve_soon(keys)

@@ -42,7 +42,7 @@ BACKUPS_MAX = 4
 PART_CHARACTERS = 2**17
 """The approximate size of a part. Building one blocks other clients for a few milliseconds."""
 BACKUP_SECONDS_MAX = 300.0
-"""A backup is dropped if its client does not ask for the next part within this time."""
+"""How long the server waits for a client to ask for the next part before it drops the backup."""
 
 TOO_MANY_BACKUPS = resp.error(f"REFUSED busy: {BACKUPS_MAX} backups are being taken")
 
@@ -51,7 +51,8 @@ class BackupSender:
     """
     Answers one connection's BACKUP requests.
 
-    A backup holds on to one immutable state, which costs memory only for entries that change later.
+    A backup does not copy the data: it keeps a reference to an immutable snapshot. So it needs
+    extra memory only for the keys that are changed while it is being sent.
     """
 
     def __init__(self, back_end: ServerBackEnd, connection: ClientConnection) -> None:
@@ -65,10 +66,11 @@ class BackupSender:
 
     def serve(self, words: tuple[str, ...]) -> None:
         """
-        Serve a BACKUP command with the arguments *words*.
+        Serve a BACKUP command, whose arguments are in *words*.
 
-        BACKUP NEXT gets the next part of the backup in progress. BACKUP and BACKUP STALE begin a
-        backup, and get the number of a link that the backup will include.
+        ``BACKUP`` and ``BACKUP STALE`` begin a backup. Their reply is the number of a log entry,
+        and the backup will include all writes up to that entry. ``BACKUP NEXT`` replies with the
+        next part of the backup in progress.
         """
         option = capitals(words[0]) if words else None
         if option == "NEXT":
@@ -92,9 +94,9 @@ class BackupSender:
 
     def _begin(self, outcome: Outcome, *, is_stale: bool = False) -> resp.Reply:
         """
-        Begin a backup that includes at least the link of *outcome*.
+        Begin a backup that includes all log entries up to number ``outcome.link``, or more.
 
-        *is_stale* means that no majority has confirmed that link to be the newest.
+        *is_stale* means that newer entries may exist, because the other servers were not asked.
         """
         if not isinstance(outcome, Chosen):
             return not_done(outcome)
@@ -178,7 +180,7 @@ def parts_of(
 def _cut(
     entries: Iterator[tuple[str | None, State]], characters_max: int
 ) -> list[tuple[str | None, State]]:
-    """Take about *characters_max* characters of *entries*, and return them."""
+    """Take and return the next *entries*, until their total length reaches *characters_max*."""
     part = []
     characters = 0
     for key, item in entries:

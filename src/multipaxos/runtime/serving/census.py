@@ -22,14 +22,23 @@ from multipaxos.runtime.codec.notices import Subscribers
 REPEAT_SECONDS = 1.0
 EXPIRY_SECONDS = 3.0
 PAUSE_SECONDS = 0.05
-"""The least time between two reports. It grows with their size, up to REPEAT_SECONDS."""
+"""
+The minimum time between two of this server's reports.
+
+After a large report, the server waits longer than this, but at most REPEAT_SECONDS.
+"""
 NAMES_MAX = 10_000
 """
-The most names of each kind (channels, patterns, shard channels) in a report. The names that have
-had subscribers for longest come first.
+The maximum number of names in a report, separately for channels, patterns and shard channels.
+
+If there are more, the report keeps the names that have had subscribers for the longest time.
 """
 CHARACTERS_MAX = 2**20
-"""The most characters that the names of each kind have in a report."""
+"""
+The maximum total length of the names in a report.
+
+The limit applies separately to channels, patterns and shard channels.
+"""
 
 
 class _Report(NamedTuple):
@@ -38,7 +47,11 @@ class _Report(NamedTuple):
     sent_at: float
     counts: Mapping[NameKind, Mapping[str, int]]
     matchers: dict[str, tuple[Callable[[str], object], int]]
-    """For each compiled pattern: its match function, and the estimated cost per character."""
+    """
+    A cache of the report's patterns in compiled form.
+
+    Each has a match function, and the estimated cost of matching one character of a channel name.
+    """
     expiry: Timeout
 
 
@@ -47,7 +60,7 @@ class Census:
 
     def __init__(self, own: Mapping[NameKind, Mapping[str, Sized]], clock: Scheduler) -> None:
         """
-        Start without reports from peers. Nothing is sent to them until *tell* is set.
+        Start without reports from peers. No report is sent until the owner sets ``self.tell``.
 
         *own* holds this server's subscribers, for each channel and pattern.
         """
@@ -80,9 +93,10 @@ class Census:
 
     def receivers_elsewhere(self, kind: NameKind, channel: str) -> Iterator[int]:
         """
-        Count the peers' subscribers who receive a message on *channel*, a few at a time.
+        Count the clients of other servers that would receive a message published on *channel*.
 
-        Yield partial counts, which the caller adds up. It may do other work between two of them.
+        Yield partial counts, which the caller adds up. Each takes little time to compute, so that
+        the caller can do other work in between.
         """
         name, found, work = spelled(channel), self._elsewhere(kind, channel), 0
         for report in [*self._reports.values()] if kind is NameKind.CHANNEL else ():
@@ -99,7 +113,7 @@ class Census:
         yield found
 
     def note_change(self) -> None:
-        """Report soon: a subscription has begun or ended here."""
+        """Schedule a report to the peers, because a client here has subscribed or unsubscribed."""
         if self.tell is not None and not self._has_news:
             self._has_news = True
             seconds = max(0, self._pause_ends - self._clock.seconds())

@@ -24,7 +24,7 @@ from multipaxos.system.usage import process_usage
 
 
 def info_of(server: Node, port: PortContext, waiters: Waiters, role: Role) -> Info:
-    """Return all sections of INFO for *server*, which presents itself in this *role*."""
+    """Return all sections of INFO for *server*. *role* says if it appears as master or replica."""
     replica, usage = server.replica, process_usage()
     keys = key_counts(replica.snapshot.value)
     expires = replica.expiring_keys if isinstance(replica, Expiring) else Counter[int]()
@@ -63,7 +63,8 @@ def info_of(server: Node, port: PortContext, waiters: Waiters, role: Role) -> In
             "rdb_bgsave_in_progress": 0,
             "aof_enabled": 1,
             "aof_rewrite_in_progress": 0,
-            "aof_last_write_status": "ok",  # A server stops if it cannot write.
+            # This is always "ok", because a server stops if it cannot write to its disk.
+            "aof_last_write_status": "ok",
         },
         "Stats": {},
         "Replication": _replication(role, replica.chain_id or ""),
@@ -92,7 +93,7 @@ def info_of(server: Node, port: PortContext, waiters: Waiters, role: Role) -> In
 
 
 def _sizes(**sizes: int) -> dict[str, object]:
-    """Return each of *sizes* in bytes, and in MiB under the same name with ``_human`` added."""
+    """Return two INFO fields for each size: ``<name>`` in bytes, and ``<name>_human`` in MiB."""
     for_people = {f"{name}_human": f"{size / MIB:.2f}M" for name, size in sizes.items()}
     return {**sizes, **for_people}
 

@@ -28,9 +28,9 @@ class MessageLog:
     """
 
     def __init__(self, server: Node) -> None:
-        """Follow the links of *server* from now on."""
+        """Start recording the messages of each log entry that *server* applies from now on."""
         self.complete_after = server.instance - 1
-        """The number of a link. This log has all messages of the links after it."""
+        """The number of the log entry after which all published messages are still available."""
         self.listeners: dict[Callable[[], None], None] = {}
         """The callbacks to be called when there are new messages."""
         self._server = server
@@ -41,10 +41,12 @@ class MessageLog:
 
     def after(self, link: int | None) -> tuple[int, list[Command]]:
         """
-        Return the newest link, and the requests in the links after *link*.
+        Return the number of the newest log entry, and the requests kept since entry number *link*.
 
-        Do not call this from inside the Paxos protocol's handling of an event. The server may then
-        have applied a link that this log has not been told of yet.
+        Only requests of later entries are returned, and none at all if *link* is None.
+
+        Do not call this while the Paxos code is handling an event. At that moment, the server may
+        have applied an entry that this object has not been told of yet.
         """
         newest = self._server.instance - 1
         link = newest if link is None else link

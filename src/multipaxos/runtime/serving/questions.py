@@ -61,14 +61,23 @@ def script_cache_reply(asked: Ask, cache: SourceCache) -> resp.Reply:
 
 
 def _status_for(rights: Rights, whole: str) -> str:
-    """Return the *whole* status, but hide the stored value unless *rights* allow all reads."""
+    """
+    Return the part of the server's status that a user with these *rights* may see.
+
+    *whole* is the complete status, as JSON. Its field ``value`` summarizes the stored data, so that
+    field is hidden unless the user may read all keys of database 0.
+    """
     if EVERY_KEY in rights.read and 0 in rights.databases:
         return whole
     return json.dumps(json.loads(whole) | {"value": "(hidden)", "has_keys": True})
 
 
 def stale_pieces(command: Command, server: Node, *, is_packed: bool) -> resp.Pieces:
-    """Yield the reply to a *command* in a transaction that reads this server's own, stale copy."""
+    """
+    Run the read *command* on this server's own, possibly stale data, and yield the reply in pieces.
+
+    This is used for a stale read that is part of a transaction.
+    """
     steps = server.stale_steps(command)
     try:
         while steps is not None:
@@ -82,7 +91,11 @@ def stale_pieces(command: Command, server: Node, *, is_packed: bool) -> resp.Pie
 
 
 def stale_reply(read: Chosen | None, *, is_packed: bool) -> resp.Reply | resp.Pieces:
-    """Return the reply to a stale read. *read* is its outcome; None if the server has no state."""
+    """
+    Return the reply to a read of this server's own, possibly stale data.
+
+    *read* holds the result. It is None if the server has no data yet; the reply is then an error.
+    """
     if read is None:
         return resp.error("REFUSED this server has no memory yet")
     return resp.link_and_pieces(read.link, read.result, is_packed=is_packed)

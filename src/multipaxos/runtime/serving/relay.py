@@ -79,7 +79,7 @@ from multipaxos.runtime.serving.subscriber_counts import count_subscribers
 from multipaxos.thresholds import LONG_CHARACTERS, is_long
 
 NAME_BYTES = 4096
-"""The most memory that the server uses to remember one named client of a proxy."""
+"""A generous estimate of the bytes needed to remember one client of a proxy that has set a name."""
 NO_MESSAGE = "ERR this is no message of a proxy"
 
 _FAILED = Unknown(reason=f"{OUR_BUG}; the request may have taken effect", code=Code.FORGOTTEN)
@@ -137,17 +137,22 @@ class Relay:
         """The requests under way, each with a function that stops waiting for it."""
         self._caller = intake.caller
         """
-        The connection's state at its first message. :meth:`serve_directly` works only while that
-        state is unchanged.
+        The connection's state (user, protocol version, etc.) when the proxy sent its first message.
+
+        The shortcut :meth:`serve_directly` is taken only while that state is unchanged.
         """
         self._waits = RelayedWaits(back_end, self._answer)
         self._messages = RelayedMessages(back_end, intake, self._answer)
         self._named = port.named_at_proxies[self] = dict[int, ConnectionState]()
-        """The proxy's clients that have a name, for CLIENT LIST."""
+        """Those clients of the proxy that have set a name. CLIENT LIST shows them."""
         self._long_bytes = 0
         """The size of the long answer that is being sent in pieces, if there is one."""
         self._unsent = deque[bytes]()
-        """What must be written after the long answer that is being sent; empty if there is none."""
+        """
+        The output that is held back while a long answer is being sent in pieces.
+
+        The queue is empty exactly when no long answer is being sent.
+        """
         self._has_stopped = False
         intake.limits = _LIMITS
 
@@ -161,9 +166,10 @@ class Relay:
 
     def serve_directly(self, received: bytes) -> bool:
         """
-        Serve *received* directly, if it consists only of whole lists of messages.
+        Try to serve the bytes *received* without the general RESP parser; return whether it worked.
 
-        Return False if it must go through the usual reader of requests instead.
+        A proxy sends RESP commands that each carry a list of messages. This shortcut works only if
+        *received* consists entirely of such commands, and the last one is complete.
         """
         intake, lists, end = self._intake, [], 0
         while header := _HEADER.match(received, end):
@@ -176,9 +182,10 @@ class Relay:
 
     def receive(self, *lists: bytes, is_all: bool = False) -> None:
         """
-        Serve encoded *lists* of messages.
+        Decode and serve the proxy's messages. Each item of *lists* is an encoded list of messages.
 
-        *is_all* says that no further input waits, so the requests are proposed without delay.
+        Pass *is_all* if no more input is waiting. The requests are then proposed for the replicated
+        log at once.
         """
         messages: list[relayed.Sent] = []
         try:
@@ -199,7 +206,12 @@ class Relay:
             self._node.requests.flush()
 
     def stop(self) -> None:
-        """Answer nothing more. Requests that are under way go on: the proxy will ask again."""
+        """
+        Stop sending answers to the proxy.
+
+        Requests that are under way are not cancelled. The proxy will resend them to get their
+        results.
+        """
         if not self._has_stopped:
             self._has_stopped = True
             del self._port.named_at_proxies[self]
@@ -346,9 +358,9 @@ class Relay:
         request_id = RequestID(_session_of(caller.login.user, call.client), call.sequence)
         answer = partial(self._end, request)
         self._submitted[request] = partial(requests.forget, request_id, answer)
-        # Do not pass *is_divisible*, which would let this server refuse a costly pipeline and have
-        # its commands sent again in smaller parts. The pipeline may be a retry of one that was
-        # already applied, and only the proxy knows whether its commands can safely be sent again.
+        # Leave out the argument is_divisible. With it, this server could refuse a costly pipeline,
+        # so that its commands are sent again in smaller parts. But the pipeline may be a retry of
+        # one that was already applied, so only the proxy knows whether that would be safe.
         requests.submit(request_id, command, answer, since=call.since, will_flush=will_flush)
 
     def _end(self, request: _Request, outcome: Outcome) -> None:
@@ -365,7 +377,8 @@ class Relay:
             request.record(outcome)
         seconds = port.clock.seconds() - request.received_at
         if isinstance(outcome, Chosen):
-            if request.task is None and command[0] != PRESENT:  # PRESENT only serves a WATCH.
+            # Leave PRESENT out of the statistics: it is an internal command that is sent for WATCH.
+            if request.task is None and command[0] != PRESENT:
                 port.statistics.add_request(request.caller, command, outcome, seconds)
             if request.task is not None:
                 self._note_run(request.task, outcome, seconds)
@@ -416,7 +429,7 @@ class Relay:
     def _answer_after(
         self, counting: Generator[bytes, None, Chosen], call: relayed.Submit
     ) -> Steps[None]:
-        """Answer *call* once *counting* has found the subscribers for each PUBLISH."""
+        """Run the generator *counting*, which counts PUBLISH's receivers; then answer *call*."""
         try:
             while True:
                 next(counting)
@@ -425,7 +438,7 @@ class Relay:
             self._answer_write(call.number, end.value)
 
     def _note_run(self, task: Task, outcome: Chosen, seconds: float) -> None:
-        """Cache the sources of a *task* that has run, and log and count what it has done."""
+        """Record a finished *task* in the script cache, the audit log and the statistics."""
         if isinstance(outcome.result, tuple):
             report = Report.parse(outcome.result)
             self._back_end.scripts.cache.remember(task, report.replies)
@@ -461,8 +474,8 @@ class Relay:
         caller = self._intake.caller._replace(encoding=resp.Encoding(question.resp))
         match interpret(question.request, caller=caller, rules=port.rules):
             case Ask("INFO") as asked:
-                # Always present this server as a master. Clients would leave a replica, but a proxy
-                # takes writes whichever server it is connected to.
+                # Always report the role "master". Clients that saw "replica" would look elsewhere
+                # for a master, although the proxy accepts writes whichever server it uses.
                 return self._back_end.info_reply(asked, caller, Role(link=self._node.instance - 1))
             case Ask(name) as asked if name.startswith(relayed.FORWARDED):
                 reply = reply_at_once(asked, port, caller)
@@ -491,8 +504,9 @@ class Relay:
 @lru_cache(maxsize=4096)
 def _session_of(user: str, client: str) -> str:
     """
-    Return the client id to use in the replicated log, from the proxy's *client* id and its *user*.
+    Return the id under which a proxy's client appears in the replicated log.
 
-    Two users must never share an id, or one could get the other's results by repeating a request.
+    It is a hash of the user name and of *client*, the id that the proxy has sent. Two users must
+    never share an id, or one could get the other's results by repeating a request.
     """
     return OF_PROXY + blake2b(f"{user} {client}".encode(), digest_size=12).hexdigest()

@@ -1,8 +1,9 @@
 """
-Checks a proxy's commands. A proxy has interpreted them, but is trusted no more than a client.
+Validates the commands that a proxy forwards, because a proxy is trusted no more than a client.
 
-So each command is turned back into what a client would have sent, and is interpreted again. This
-also makes the command use this server's clock and this server's size limit for values.
+The proxy has already translated its clients' commands into the state machine's internal form. So
+each command is turned back into what the client would have sent, and is parsed and checked again.
+As a result, it is this server's clock and this server's size limit for values that apply.
 
 A *task* is what a client has sent: one script, or a transaction that contains scripts.
 """
@@ -36,17 +37,20 @@ from multipaxos.system.clock import wall_milliseconds
 
 OF_WATCH = frozenset({PRESENT, "FINGERPRINT"})
 """
-The names of the read commands that a proxy sends when its client calls WATCH. In these commands, a
-proxy of release 0.6.0 prefixes each key with its database.
+The names of the read commands that a proxy sends when its client calls WATCH.
+
+Their keys are checked separately, because a proxy of release 0.6.0 prefixes each key with its
+database.
 """
 _LINK = re.compile("[0-9]{1,18}")
 
 
 def checked(command: Command, rules: CommandRules, rights: Rights) -> Command:
     """
-    Check *command*, which may be a pipeline or a transaction; return the form to propose.
+    Check *command*, and return it in the form that is to go into the replicated log.
 
-    Raise RefusedError if it is invalid, or if *rights* do not allow it.
+    *command* may also be a whole pipeline or transaction. Raise RefusedError if it is invalid, or
+    if *rights* do not allow it.
     """
     if command[0] not in NAMES:
         return _checked_alone(command, rules, rights)
@@ -85,9 +89,9 @@ def checked_task(task: Task, rules: CommandRules, rights: Rights) -> Task:
 
 def _checked_alone(command: Command, rules: CommandRules, rights: Rights) -> Command:
     whole = "".join(command)
-    # Take a shortcut for most commands: those without a binary value, and without an argument that
-    # the proxy has added for a database or a size limit. They need not be converted back, because
-    # their words are exactly what the client has sent.
+    # Most commands arrive exactly as the client has sent them, and can be parsed as they are. This
+    # shortcut does not work for a command with a binary value. Nor does it work if the proxy has
+    # added an argument to specify the database or a size limit.
     if (
         command
         and whole.isascii()

@@ -1,4 +1,4 @@
-"""Gives a proxy the messages that its clients subscribe to."""
+"""Sends a proxy the Pub/Sub messages that the proxy's clients have subscribed to."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -42,42 +42,48 @@ class _StandIn:
 
 class RelayedMessages:
     """
-    Serves a proxy's requests for published messages, and its counts of subscribers.
+    Handles the Pub/Sub traffic of one proxy.
 
-    Those arrive as :class:`Listen` and :class:`Audiences`. Both become jobs in the queue of the
-    server's channels, so they take effect in the order of their arrival.
+    With :class:`Listen`, the proxy asks for newly published messages. With :class:`Audiences`, it
+    reports how many of its clients subscribe to each channel and pattern. Both are handled through
+    the server's queue of Pub/Sub jobs, so they take effect in the order of their arrival.
     """
 
     def __init__(
         self, back_end: ServerBackEnd, intake: Intake, answer: Callable[[int, Outcome], None]
     ) -> None:
-        """Serve the proxy that sends to *intake*."""
+        """Serve one proxy. *intake* is the input side of its connection; *answer* sends replies."""
         self.held_bytes = 0
         """About how much memory the proxy's subscriptions take."""
         self._port, self._intake, self._answer = back_end.port, intake, answer
         self._log, self._user = back_end.message_log, intake.caller.login.user
         self._stand_ins: list[Any] = [_StandIn(intake)]
         """
-        The placeholders. If n of the proxy's clients subscribe to a channel or pattern, the first n
-        placeholders are subscribed to it.
+        Dummy subscribers, through which the proxy's clients are included in subscriber counts.
+
+        If n of those clients subscribe to a channel or pattern, so do the first n dummies.
         """
         self._counts: dict[tuple[NameKind, str], int] = {}
         """The number of the proxy's subscribers for each channel and pattern."""
         self._refused: dict[tuple[NameKind, str], str] = {}
         """The subscriptions that were refused because they exceed a limit, each with the reason."""
         self._call: Listen | None = None
-        """The call that waits for messages, if any."""
+        """The proxy's unanswered request for new messages, if there is one."""
         self._timeout = Timeout()
 
     def count(self, notice: Audiences) -> None:
-        """Take the new numbers of subscribers; ValueError if a name is too long."""
+        """
+        Queue an update of the proxy's subscriber counts to those in *notice*.
+
+        Raise ValueError if the name of a channel or pattern is too long.
+        """
         for kind, name, _ in notice.counts:
             if len(name) > (NAME_CHARACTERS_MAX if kind is PATTERN else KEY_CHARACTERS_MAX):
                 raise ValueError("a name is too long")
         self._port.channels.queue.add(self._counting(notice))
 
     def listen(self, call: Listen) -> None:
-        """Answer *call* as soon as there are messages."""
+        """Answer the proxy's request *call* once there are new messages, or after WAIT_SECONDS."""
 
         def time_up() -> None:
             call.waits = False
@@ -128,7 +134,9 @@ class RelayedMessages:
 
     def _checking(self, call: Listen | None) -> Steps[None]:
         """Answer *call* if there are messages or an error for it, or if its waiting time is up."""
-        yield  # Let the Paxos protocol finish its current event before the log is read.
+        # Pause first. The Paxos code may be in the middle of an event, and the log of published
+        # messages is not up to date until that event has been handled.
+        yield
         if call is None or call is not self._call:
             return
         outcome: Outcome = GAP

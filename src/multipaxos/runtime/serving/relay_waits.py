@@ -1,8 +1,9 @@
 """
-Keeps the places of a proxy's blocked clients in the server's queues, but pops nothing.
+Queues a proxy's clients that are blocked in BLPOP or the like, together with the server's own.
 
-When it is a client's turn, the server tells the proxy, which then submits the pop itself. A
-*ticket* is the number by which the proxy identifies a blocked client's wait.
+Each such client has a *place* in the server's queues, but the server does not pop for it. When it
+is the client's turn, the server tells the proxy, which then submits the pop itself. A *ticket* is
+the number by which the proxy identifies a blocked client's wait.
 """
 
 from collections.abc import Callable
@@ -20,7 +21,7 @@ from multipaxos.runtime.serving.back_end import ServerBackEnd
 
 TURN_SECONDS = 1.0
 """
-How long a proxy has to try a client's pop and report the result.
+The time within which a proxy must try a client's pop and report the result.
 
 After that time the client loses its place, so that it does not hold up the clients behind it.
 """
@@ -32,16 +33,16 @@ class _Place:
 
     waiter: Waiter
     size: int
-    """About how much memory it takes."""
+    """The estimated memory that this place takes, in bytes."""
     number: int
-    """The number of the proxy's call that is to be answered."""
+    """The id of the proxy's request that is answered when the client's turn comes."""
     end_turn: OnOutcome | None = None
     """The function to call if the proxy's pop finds nothing; None unless a pop is being tried."""
     timeout: Timeout = field(default_factory=Timeout)
 
 
 class RelayedWaits:
-    """Serves a proxy's :class:`Await`, which asks when a blocking command may succeed."""
+    """Serves a proxy's :class:`Await` requests: "tell me when it is this blocked client's turn"."""
 
     def __init__(self, back_end: ServerBackEnd, answer: Callable[[int, Outcome], None]) -> None:
         """Queue the proxy's clients together with the blocked clients of *back_end*."""
@@ -53,7 +54,7 @@ class RelayedWaits:
 
     def wait(self, call: Await) -> None:
         """
-        Begin a wait, or continue one whose pop has found nothing.
+        Queue a blocked client, or let it go on waiting if it has had a turn but popped nothing.
 
         The caller must have checked the command in *call*, and the user's right to run it.
         """

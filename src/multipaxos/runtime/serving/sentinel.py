@@ -1,8 +1,8 @@
 """
 Emulates Redis Sentinel: reports the master's address, and announces each new master.
 
-Sentinel clients fail over unmodified. They treat our servers as sentinels, and the cluster's name
-as the service name.
+So client libraries that support Sentinel can follow a failover without any change to their code.
+They treat our servers as sentinels, and the cluster's name as the service name.
 """
 
 from functools import partial
@@ -28,10 +28,10 @@ class Announcer:
         self._server, self._channels = server, channels
         self._is_polling = False
         self._master: Address | None = None
-        """The master that was announced last; None if this server named itself."""
+        """The address of the master that was last announced; None if that was this server."""
 
     def start(self) -> None:
-        """Poll the master for as long as there are subscribers."""
+        """Start checking periodically who is master. The checks end when no subscriber is left."""
         if not self._is_polling:
             self._is_polling, self._master = True, followed_by(self._server)
             self._server.reactor.callLater(POLL_SECONDS, self._poll)
@@ -105,11 +105,12 @@ def followed_by(server: Node) -> Address | None:
 
 def to_announce(server: Node, last: Address | None) -> Address | None:
     """
-    Return the master to announce to subscribers; None for *server* itself.
+    Return the address of the master to announce, or None if *server* should announce itself.
 
-    If *server* has seen the master's lease expire but knows of no new master, return *last*, the
-    master that was announced last. The server may merely have missed the master's messages. If it
-    announced itself instead, clients would come here and never be told to go back.
+    *last* is the master that was announced last. It is returned again if the master's lease (its
+    time-limited right to lead) seems to have expired, and no new master is known. *server* may
+    merely have missed the master's messages. If it announced itself in that case, clients would
+    switch to it and never be told to go back.
     """
     role = server.role()
     return last if role.master and not role.is_followed else followed_by(server)

@@ -1,4 +1,4 @@
-"""The actions of one client that only a server can serve, and a proxy cannot."""
+"""Handles the client commands that a server implements itself, in code not shared with proxies."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -47,10 +47,10 @@ ONLY_QUIT = resp.error("ERR this connection is watching: only QUIT is allowed")
 
 class ServerSession(Session):
     """
-    Serves those commands of one connection that need a server.
+    The server-specific part of one connection.
 
-    For a client, these are logins, stale reads, backups and watches. For a proxy, they are the
-    requests that it relays.
+    For an ordinary client, it serves logins, backups, reads of possibly stale data, and streams of
+    changes (MULTIPAXOS WATCH). If the client is a proxy, it serves the requests that are relayed.
     """
 
     def __init__(self, back_end: ServerBackEnd, connection: ClientConnection) -> None:
@@ -141,12 +141,17 @@ class ServerSession(Session):
             self._relay.stop()
 
     def _has_databases(self) -> bool:
-        # A server without a state does not know the cluster's version of the state machine yet.
+        # Return False while this server has no state (founding is None), because it cannot know yet
+        # whether the cluster supports multiple databases.
         replica = self._node.replica
         return replica.founding is not None and knows_databases(replica.machine)
 
     def _select_if_upgraded(self, action: Become, outcome: Outcome) -> resp.Reply:
-        """Perform a SELECT after catching up, or refuse it if the cluster has no databases yet."""
+        """
+        Resume a SELECT that has waited for this server to catch up with the replicated log.
+
+        Refuse it unless the cluster has been upgraded to support multiple databases.
+        """
         if self._has_databases():
             self._intake.put_back([action])
             return b""
@@ -240,6 +245,7 @@ class ServerSession(Session):
             feed.stop()
 
     def _write_push(self, push: resp.Reply) -> None:
-        # A watcher sends no requests, so it counts as active as long as it reads.
+        # A client that receives a stream of changes sends no requests. Count each push as activity,
+        # so that the connection does not look idle.
         self._connection.note_activity()
         self._connection.output.send(push)

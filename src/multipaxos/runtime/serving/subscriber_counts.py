@@ -35,10 +35,10 @@ from multipaxos.runtime.serving.census import Census
 
 SUBSCRIPTIONS_MAX = 100
 """
-The limit on the subscriber counts that are sent along with a task, for its scripts' PUBLISH calls.
+The maximum number of subscriber counts that are sent with a task, so that PUBLISH can return them.
 
-The limit applies separately to channels, patterns and shard channels. The counts of channels that
-the task's own arguments name are sent in addition.
+The limit applies separately to channels, patterns and shard channels. If a channel's name occurs
+among the task's arguments, its count is sent even beyond this limit.
 """
 
 
@@ -63,7 +63,8 @@ def with_receivers(
             return result
         where = command[:2]
         for found in () if where in receivers else _receivers(port.channels, census, *where):
-            yield from (b"",) if receivers else ()  # Pause before each step but the first.
+            # Let other work run between the partial counts, but not before the very first one.
+            yield from (b"",) if receivers else ()
             receivers[where] += found
         return receivers[where]
 

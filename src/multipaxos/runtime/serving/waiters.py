@@ -1,10 +1,13 @@
 """
-Blocking pops and reads of streams. Each is a wait at this server, followed by a *pop*.
+Serves blocked clients (*waiters*) by retrying their commands as non-blocking requests (*pops*).
 
-A pop is the client's command, submitted as an ordinary request that does not block. Waiting clients
-(*waiters*) are not replicated. When a link (an entry of the replicated log) leaves n elements at a
-key, this server submits pops for the first n waiters in that key's queue. If another server was
-quicker, a waiter gets nothing and keeps its place.
+A client of a command such as BLPOP or XREAD waits at this server. When data arrives for it, the
+server submits the client's command as an ordinary request that does not block. That request is
+called a pop even if it only reads a stream.
+
+Waiters are not replicated. When a link (an entry of the replicated log) leaves n elements at a key,
+this server submits pops for the first n waiters in that key's queue. If another server was quicker,
+a waiter gets nothing and keeps its place.
 
 To keep the commands linearizable (invariant I11), a waiter gets nil only if its keys were empty at
 some moment of its wait. Either its own pop has shown that, or this server has found the keys empty
@@ -34,12 +37,17 @@ from multipaxos.machines.state_machine import Failure
 from multipaxos.runtime.node.node import Node
 
 POPS_TOGETHER = 128
-"""The most pops that a server has under way. More would fill its queue of requests to propose."""
+"""
+The maximum number of pops that a server may have under way at the same time.
+
+Without this limit, pops could fill the server's queue of requests that wait to be replicated.
+"""
 KEYS_TOGETHER = 4096
 """
 The limit on the total number of keys in the pops under way. At the limit, further pops wait.
 
-It bounds the work of applying a link, in which every server must check all keys of the link's pops.
+Every server must check all keys of the pops in an entry of the replicated log, so this limit bounds
+the work of applying one entry.
 """
 
 
@@ -57,24 +65,27 @@ class Waiters:
         waited for there, such as an element of a list.
         """
         self._keys_to_serve: dict[str, None] = {}
-        """The keys whose queues are to be served in the next round."""
+        """The keys whose queues of waiters are to be served in the next pass of ``_rounds``."""
         self._called: OrderedDict[Waiter, None] = OrderedDict()
         """The waiters whose pops are to be submitted next."""
         self._popping: dict[Waiter, int] = {}
         """The waiters whose pops are under way, each with its number of keys."""
         self._new: dict[Waiter, None] = {}
-        """The waiters that need a read barrier, so that this server's state is current for them."""
+        """
+        The waiters that need a read barrier: an empty read that makes sure that this server has
+        applied all writes from before their waits began.
+        """
         self._checks: list[tuple[Waiter, Callable[[Waiter], None]]] = []
-        """The waiters to be checked in the next round, each with the method that does so."""
+        """The waiters to check in the next pass of ``_rounds``, each with the method to call."""
         self._slices = Slices(clock)
         self._has_work = False
         """
         Whether a further *round* is needed: one pass over the keys and waiters that need attention.
         """
         self._is_running = False
-        """Whether rounds are scheduled or running."""
+        """Whether ``_rounds``, the loop that serves the waiters, is scheduled or running."""
         self._is_reading = False
-        """Whether a read barrier is under way."""
+        """Whether a read barrier (an empty read that updates this server's state) is under way."""
 
     def __len__(self) -> int:
         """Return the number of waiters."""
@@ -125,7 +136,7 @@ class Waiters:
         self.serve_soon(waiter.wait.keys)
 
     def serve_soon(self, keys: Collection[str] | None) -> None:
-        """Serve the queues at *keys* soon, or all queues if that is None."""
+        """Schedule serving the waiters at *keys*. If *keys* is None, do so for all keys."""
         if self._queues:
             waited_for = self._queues if keys is None else among(keys, self._queues)
             self._keys_to_serve.update(dict.fromkeys(waited_for))
@@ -133,7 +144,11 @@ class Waiters:
                 self._plan()
 
     def refuse_unread(self, reason: str) -> None:
-        """Refuse the waiters that still need a read barrier, because this server cannot get one."""
+        """
+        Refuse the waiters for which this server must first bring its state up to date.
+
+        This is called when the server is cut off from the majority, and so cannot catch up.
+        """
         unread = [one for one in self._all if not one.is_current and one.pop is None]
         self._end_each(unread, Refused(reason=reason))
 
@@ -146,7 +161,7 @@ class Waiters:
 
     def _plan(self) -> None:
         """
-        Schedule a round.
+        Schedule a *round*: one pass over the keys and waiters that need attention.
 
         The round cannot run at once, because the Paxos protocol may be in the middle of handling an
         event.
@@ -193,27 +208,27 @@ class Waiters:
         self._plan()
 
     def _call_first(self, key: str, want: Want) -> None:
-        """Have pops submitted for as many waiters at *key* as its elements can serve."""
+        """Schedule pops for the first waiters at *key*: as many as the data there can satisfy."""
         for waiter in islice(self._queues.get(key, {}).get(want, ()), want.served(*self._at(key))):
             if waiter.pop is None:
                 self._called[waiter] = None
 
     def _at(self, key: str) -> tuple[Keyspace, str]:
-        """Return this server's keyspace for the database of *key*, and the key's name in it."""
+        """Split *key* into database and plain key; return that database's keyspace and the key."""
         replica, (database, key) = self._server.replica, split_name(key)
         entries = entries_of(replica.snapshot.value, database)
         return Keyspace(entries, replica.time_to_read_at(), TODAY), key
 
     def _call(self, waiter: Waiter) -> None:
-        """Have a pop submitted for *waiter*, wherever it is in its queues."""
+        """Schedule a pop for *waiter*, even if other waiters are ahead of it."""
         self._called[waiter] = None
         self.serve_soon(())
 
     def _pop(self, waiter: Waiter) -> None:
         if reads := looks_for(waiter.command):
             on_read = partial(self._pin, waiter)
-            # Mark the request as read-only only if the state machine agrees. An older version may
-            # not know the command, and then treats it as a write.
+            # Ask the state machine whether the command is read-only. An older version of the state
+            # machine may not know the command, and then treats it as a write.
             request = pack(reads, reads=self._server.replica.machine.is_read(reads[0]))
             waiter.pop = self._pops.submit(request, lambda _: None, on_read)
         elif waiter.give_turn is None:
@@ -255,10 +270,15 @@ class Waiters:
     # -- finding nothing ---------------------------------------------------------------------------
 
     def _read(self) -> None:
-        """Begin one read barrier for all new waiters, unless one is under way."""
+        """
+        Begin a single read barrier for all new waiters, unless a barrier is already under way.
+
+        A read barrier is an empty read that brings this server's state up to date.
+        """
         if self._server.replica.master is None:
-            # Without a master, a read barrier is costly: it needs a link of its own. So put the
-            # barrier off until a waiter has timed out and is about to get nil.
+            # Without a master, bringing this server up to date is costly: the read barrier that
+            # does so needs its own entry in the replicated log. So put the barrier off until a
+            # waiter has timed out and is about to get nil.
             for waiter in [one for one in self._new if not one.is_up]:
                 del self._new[waiter]
                 self._check_soon(waiter, self._check_keys)
@@ -277,13 +297,17 @@ class Waiters:
         self._read()
 
     def _check_current_keys(self, waiter: Waiter) -> None:
-        # Set this flag only now. If it were set when the read barrier ended, a timeout could answer
-        # nil before the waiter's keys are checked.
+        # This server has already caught up, but the flag is set only here, just before the check.
+        # If it were set earlier, a timeout could answer nil before the waiter's keys are checked.
         waiter.is_current = True
         self._check_keys(waiter)
 
     def _check_keys(self, waiter: Waiter) -> None:
-        """Try a pop if that could give *waiter* a reply. Otherwise end a wait that is overdue."""
+        """
+        Schedule a pop if the command of *waiter* must run even without data, e.g. to get an error.
+
+        Otherwise, give up waiting if the waiter's timeout has passed.
+        """
         is_known = waiter.command[0] in self._server.replica.machine.forms
         if not is_known or any(waiter.wait.must_try(*self._at(key)) for key in waiter.wait.keys):
             self._call(waiter)
@@ -295,7 +319,12 @@ class Waiters:
         self._check_soon(waiter, self._give_up)
 
     def _give_up(self, waiter: Waiter) -> None:
-        """Answer *waiter* with nil, unless it needs a read barrier or an element has arrived."""
+        """
+        End the wait of *waiter* with a nil reply, if that reply is known to be correct.
+
+        If this server's state may be out of date, have it catch up first. If an element has
+        arrived, schedule a pop instead of replying.
+        """
         if not waiter.is_current:
             self._new[waiter] = None
         elif waiter in self._called or any(
@@ -311,5 +340,6 @@ class Waiters:
 
     def _end_each(self, waiters: Iterable[Waiter], outcome: Outcome) -> None:
         for waiter in tuple(waiters):
-            if waiter in self._all:  # A reply may disconnect another client.
+            # Replying to one waiter may disconnect another, so skip those that are already gone.
+            if waiter in self._all:
                 self._end(waiter, outcome)

@@ -23,49 +23,58 @@ from multipaxos.runtime.node.change_log import (
 )
 
 BYTES_TOGETHER = 4096
-"""About how much is written at a time to a watcher that lags. A change is never split."""
+"""
+The approximate size in bytes of each write to a watcher that is catching up.
+
+A single change is never split between writes.
+"""
 TURN_WORK = 20_000_000
 """The most work spent on one watcher before the others are served, in estimated nanoseconds."""
 CHANGE_WORK = 1500
 """The work of sending a short change, in estimated nanoseconds."""
 AT_ONCE_MAX = 4
 """
-The most watchers that get a link's changes at once, before the writing clients get their replies.
+The maximum number of watchers that are sent a write's changes before the writer gets its reply.
 
-If there are more watchers, all of them are served afterwards, so that they do not delay the writes.
+If there are more watchers, all of them are served after the reply, so that they do not delay it.
 """
 BEAT_SECONDS = 1.0
-"""The heartbeat interval."""
+"""The number of seconds between two heartbeat messages to a watcher."""
 TICK_SECONDS = 0.25
-"""Heartbeats are sent at multiples of this, so that many watchers wake the server only once."""
+"""
+The granularity of heartbeat times, in seconds.
+
+Each time is rounded down to a multiple of it, so that the server wakes only once for many watchers.
+"""
 
 
 @dataclass(eq=False)
 class WatchFeed:
     """
-    Writes the changes that match a *watch* to one client, and a heartbeat every second.
+    Sends one client the changes that it watches, and a heartbeat every second.
 
-    Nothing is written while the feed is paused. The changes then wait in the *log*. If the log
-    drops them before they are sent, the client is told of a gap, and the watch ends.
+    Nothing is sent while the feed is paused. The changes then wait in *log*, the server's record of
+    recent changes. If they are dropped from it before they are sent, the client gets a "gap"
+    message, and the watch ends.
 
-    Invariant: a heartbeat names a link, and is sent only after all changes of earlier links. A
-    client that resumes its watch relies on that, and skips those links.
+    Invariant: a heartbeat carries the number of a link, and is sent only after all changes of
+    earlier links. So a client that resumes its watch can skip those earlier links.
     """
 
     log: ChangeLog
     watch: Watch
     clock: Scheduler
     instance: Callable[[], int]
-    """Returns the number of the link in progress."""
+    """Returns the number of the next link that this server will apply."""
     encoding: resp.Encoding
     write: Callable[[resp.Reply], object]
     on_gap: Callable[[], None]
-    """Is called after the client has been told of a gap."""
+    """Is called after the client has been told that it has missed some changes (a *gap*)."""
     soon: Callable[[Callable[[], None]], None]
     """Schedules a call for a later turn of the loop, unless it is scheduled already."""
 
     def __post_init__(self) -> None:
-        """Find the starting point; raise ChangesMissingError if it is no longer in the log."""
+        """Find the first change to send; raise ChangesMissingError if it is no longer kept."""
         self._number = self.log.number_after(Position(*self.watch.position))
         """
         The number of the next change to send. It is up to date only while *_has_all* is false.
@@ -104,7 +113,12 @@ class WatchFeed:
         self._tell()
 
     def _hear(self, first: int, watchers: int) -> None:
-        """Send the changes from number *first* on: now, or later if *watchers* > AT_ONCE_MAX."""
+        """
+        Send the new changes, the first of which has the number *first*.
+
+        *watchers* is the number of watchers being notified. If it exceeds AT_ONCE_MAX, only
+        schedule the sending.
+        """
         self._lag_from(first)
         if watchers <= AT_ONCE_MAX:
             self._tell(is_in_link=True)
@@ -112,10 +126,10 @@ class WatchFeed:
             self.soon(self._tell)
 
     def _lag_from(self, number: int) -> None:
-        """Note that the client lacks the changes from *number* on."""
+        """If the client was up to date, record *number* as the first change that it lacks."""
         if self._has_all:
             self._number, self._has_all = number, False
-            # The log need not report further links until this feed has caught up.
+            # Turn off notifications of new changes: this feed needs none until it has caught up.
             self.log.wake(self, None, self._name)
 
     def _tell(self, *, is_in_link: bool = False) -> None:
@@ -158,7 +172,8 @@ class WatchFeed:
             if len(pushes) >= BYTES_TOGETHER:
                 self.write(bytes(pushes))
                 pushes.clear()
-                # Each write may fill the output, and each may end the watch.
+                # The write may have filled the connection's output buffer, which pauses this feed,
+                # or it may have ended the watch. In either case, stop here.
                 if not self._may_write():
                     return
         if pushes:
@@ -182,7 +197,11 @@ class WatchFeed:
             self.write(resp.array([resp.bulk("beat"), link]))
 
     def _push(self, change: PlacedChange) -> resp.Reply:
-        """Encode *change*, and cache a short result, since thousands may watch the same key."""
+        """
+        Encode *change* as a message for the watcher.
+
+        Cache the message if it is short, since thousands of clients may watch the same key.
+        """
         value = resp.as_json(thaw(change.value), is_packed=self.watch.is_packed)
         place = map(resp.integer, change.position)
         bare = change.key and split_name(change.key)[1]

@@ -1,9 +1,11 @@
 """
-The backup file format: the state after one link (entry) of the replicated log, as JSON lines.
+The backup file format: JSON lines with a header, the *entries* (key-value pairs) and a checksum.
+
+A backup holds the state at one point of the replicated log. That log is also called the *chain*,
+and a record in it is called a *link*.
 
 The first line is the header, the last is a checksum of all the others, and each line between holds
-one entry of the state. A backup contains no Paxos votes and no client sessions. The replicated log
-is also called the *chain*.
+one entry. A backup contains no Paxos votes and no client sessions.
 """
 
 import codecs
@@ -29,32 +31,39 @@ from multipaxos.system.memory import check_memory_to_decode, memory_bytes
 from multipaxos.text_file import ENCODINGS
 
 FORMAT = 1
-"""The version of the file's format. A newer one is refused, never guessed at."""
+"""The version of the backup format. A file with a higher version is always refused."""
 POSSIBLY_BEHIND, PAGES = NOTES = "possibly_behind", "pages"
 """
-The names of two optional notes in the header. They are stored in the header's dictionary *rules*,
-because earlier releases accept unknown names only there.
+The names of two optional fields of the header. They are stored inside the header's dictionary
+*rules*, because earlier releases accept unknown names only there.
 
-"possibly_behind" marks a backup that was made without a majority. "pages" is the number of entries
-that hold a piece (a *page*) of a large list, hash or other collection, and so do not count as keys.
+"possibly_behind" marks a backup that was made without a majority of the servers.
+
+"pages" is the number of entries that do not count as keys. A large list, hash or other collection
+is split into parts, called pages, and each page has an entry of its own.
 """
 HEADER_BYTES_MAX = 4096
 GZIP = b"\x1f\x8b"
 BLOCK_BYTES = 2**20
-"""The size of each read."""
+"""The number of bytes that are read from a backup file at a time."""
 LINE_BYTES_MAX = 96 * 2**20
-"""The longest line of an entry. No server holds a longer value."""
+"""The maximum length of one line of a backup, in bytes. No server holds a longer value."""
 LINE_SHARE = 1 / 8
 """
-The fraction of the memory that one line may take in a backup of a user's own state machine.
+The maximum length of one line of a backup, as a fraction of the RAM that this process may use.
 
-It replaces LINE_BYTES_MAX if it gives a higher limit.
+It applies only to backups of user-defined state machines, and only if it allows longer lines than
+LINE_BYTES_MAX does.
 """
 LAST_LINES_MAX = 100
 """The most lines that may follow the entries: the one with the checksum, and blank ones."""
 
 Entry = tuple[str | None, Any]
-"""One entry, as in ``["key","text"]``. A state without keys is one line, with null for the key."""
+"""
+A key and its value, as in ``["key","text"]``.
+
+A state that has no keys is stored as a single such pair, whose key is null.
+"""
 
 
 class BackupError(Exception):
@@ -63,14 +72,15 @@ class BackupError(Exception):
 
 class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     """
-    The first line.
+    The first line of a backup file.
 
     ``{"multipaxos_backup":1,"taken_at":"2026-12-21T02:00:00Z","cluster":"main","chain":"…",
     "link":5123,"machine":"dictionary","version":2,"rules":{…},"time":7200000000,"entries":3}``
 
-    The backup holds the state after *link*. *version* is the state machine's version, and *rules*
-    are the chain's rules. *time* is the chain's time in microseconds, which expiry times refer to.
-    *entries* is the number of entry lines.
+    *link* is the number of the last log record that the backup includes. *version* is the state
+    machine's version. *rules* holds the settings that all servers must share. *time* is the reading
+    of the cluster's clock, in microseconds; expiry times are measured on that clock. *entries* is
+    the number of lines between the header and the checksum.
     """
 
     multipaxos_backup: int
@@ -91,7 +101,7 @@ class Header(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
     @property
     def key_count(self) -> int:
-        """The number of keys as users count them: all pages of a collection count as one."""
+        """The number of Redis keys. A collection that spans many entries counts as one key."""
         return self.entries - self.rules.get(PAGES, 0)
 
 
@@ -183,7 +193,11 @@ class BackupReader:
         self._check_end(last, count)
 
     def _whole_lines(self) -> Iterator[bytes]:
-        """Yield the lines after the header in blocks; refuse too many, or one that is too long."""
+        """
+        Yield the text after the header, in blocks of whole lines.
+
+        Raises BackupError if there are too many lines, or if a line is too long.
+        """
         bytes_max = LINE_BYTES_MAX
         if self.header.machine not in MACHINES:
             # Allow longer lines: a user's state machine without keys has its whole state in one

@@ -2,7 +2,7 @@
 What all storage formats share: opening, identity checks, conversion and error reporting.
 
 The *chain* is the replicated log, and a *link* is one of its entries. A server's *votes* are its
-Paxos promise and acceptance.
+Paxos promise and the proposal that it has accepted.
 """
 
 import os
@@ -29,16 +29,16 @@ from multipaxos.runtime.storage.place import Place, rescue_directory
 
 FORMAT = 5
 """
-The newest version of all file formats. A newer one is refused, never guessed at.
+The newest format version of state files, for every kind of storage. Higher versions are refused.
 
 A file keeps an older format until its state needs a newer one. Until then the server can be
-downgraded. Afterwards an older release must refuse the file, because it would vote by outdated
-rules.
+downgraded. Afterwards an older release must refuse the file, because that release would take part
+in Paxos with outdated rules.
 """
 FORMAT_WITHOUT_QUOTA = 4
-"""The format that a new file begins with."""
+"""The format version in which new state files are created. It cannot record a quota."""
 FORMAT_WITHOUT_CHARTER = 3
-"""The oldest format that is still read. It does not record the members."""
+"""The oldest format version that can still be read. It does not record the cluster's members."""
 SUFFIXES = {"log": ".state", "sqlite": ".sqlite3", "json": ".json"}
 """The file suffix of each kind of storage. A new server uses the first kind."""
 
@@ -47,10 +47,10 @@ NEW = ".new"
 
 life_of = attrgetter("birth", "founders", "founding", "votes_from")
 """
-Returns the fields of a state that rarely change, which the files call its *life*.
+Returns the fields of a server's state that rarely change. State files store them as "life".
 
-They say which incarnation of the server this is, how the chain began, and from which link on the
-server may vote.
+The fields say which incarnation of the server this is (losing its state starts a new one), how the
+replicated log was created, and the number of the first log entry on which the server may vote.
 """
 
 
@@ -83,7 +83,11 @@ H = TypeVar("H", bound=Identity)
 
 
 def decode_header(text: bytes, kind: type[H], path: Path) -> H:
-    """Return the header in *text*. Raises StorageError if *path* has an unsupported format."""
+    """
+    Decode the header *text*, which was read from the file at *path*.
+
+    Raises StorageError if the header names an unsupported format version.
+    """
     refuse_other_format(decode(text, msgspec.json.Decoder(_Version)).format, path)
     return decode(text, msgspec.json.Decoder(kind))
 
@@ -95,7 +99,7 @@ def identity_in(header: Identity) -> Identity:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contents:
-    """A state file's contents after *saves* saves."""
+    """The contents of a state file. *saves* is the number of times that the state was saved."""
 
     identity: Identity
     saves: int
@@ -103,7 +107,7 @@ class Contents:
 
 
 def acceptor_of(promised: ProposalID, accepted: ProposalID, value: Link | None) -> AcceptorState:
-    """Return the votes that were read from a file. Raises DamagedError."""
+    """Build the Paxos acceptor's state from stored values; raise DamagedError if they conflict."""
     if accepted > promised:
         raise DamagedError("it accepted a higher proposal than it promised")
     return AcceptorState(promised_id=promised, accepted_id=accepted, accepted_value=value)
@@ -118,9 +122,10 @@ def kind_in(directory: Path, uid: str) -> str:
 
 def only_links_lead_to(save: Save, before: DurableState) -> bool:
     """
-    Return whether replaying the links of *save* on *before* gives the state of *save*.
+    Return whether the new state in *save* can be rebuilt by replaying ``save.decided``.
 
-    That is false if the server has skipped links by copying another server's state.
+    The replay would start from *before*, the previous state. It is not enough if the server has
+    skipped log entries by copying another server's state.
     """
     if not save.decided and save.state.snapshot is not before.snapshot:
         return False
@@ -129,9 +134,10 @@ def only_links_lead_to(save: Save, before: DurableState) -> bool:
 
 def switches_version(save: Save, before: DurableState) -> bool:
     """
-    Return whether *save* changes the state machine's version, or brings the first charter.
+    Return whether *save* changes the state machine's version, or adds a charter for the first time.
 
-    The charter is the replicated record of the members and rules, which old chains lack.
+    A *charter* is the replicated record of the cluster's members and settings. Clusters that were
+    created by old releases start without one.
     """
     old, new = before.snapshot.charter, save.state.snapshot.charter
     return (old is None) != (new is None) or version_of_machine(old) != version_of_machine(new)
@@ -152,9 +158,9 @@ class FileStorage(ABC):
     """The likely reasons why a file of this kind is an old copy, for the error message."""
     converts: ClassVar[tuple[type["FileStorage"], ...]] = ()
     """
-    The other kinds of storage whose files this kind converts into its own format.
+    The other kinds of storage whose files this class converts into its own format.
 
-    If the directory holds a state of any further kind, the storage refuses to open.
+    Opening fails if this server has a state file of another kind that is not listed here.
     """
 
     directory: Path
@@ -162,7 +168,7 @@ class FileStorage(ABC):
     cluster: str
     uid: str
     machine: StateMachine
-    """The state machine with which links are replayed."""
+    """The state machine that is used to replay the stored entries of the replicated log."""
     sessions_max: int
     history_max: int
     files: FileSystem = REAL_FILES
@@ -182,15 +188,15 @@ class FileStorage(ABC):
 
     def __post_init__(self) -> None:
         self.directory = Path(self.directory)
-        # If there is no current directory, opening the storage will report that.
+        # Ignore the error if the working directory is gone: opening the storage will report that.
         with suppress(OSError):
-            # The program may change its current directory later.
+            # Make the path absolute, because the program may change its working directory later.
             self.directory = self.directory.absolute()
         self.path = self.named_path = self.directory / f"{self.uid}{SUFFIXES[self.kind]}"
         """
-        *named_path* is the file's name in the directory.
+        *named_path* is the state file's path in the state directory.
 
-        *path* is where the file really is, which differs if that name is a symbolic link.
+        *path* is the file's real location. The two differ if *named_path* is a symbolic link.
         """
         self.identity = Identity(
             format=FORMAT_WITHOUT_QUOTA,
@@ -248,7 +254,7 @@ class FileStorage(ABC):
             raise self._cannot_save(error) from error
 
     def history(self, count: int) -> list[DecidedLink]:
-        """Return the newest *count* stored decided links, oldest first."""
+        """Return the last *count* entries of the replicated log that are on disk, oldest first."""
         if self._place is None:
             self._open()
         try:
@@ -260,10 +266,9 @@ class FileStorage(ABC):
 
     def mark(self, *, is_running: bool) -> bool:
         """
-        Record whether a server *is_running* on this state; return the previous record.
+        Record whether a running server is using this state. Return the value recorded before.
 
-        If the previous record is true when a server starts, the last server on this state did not
-        stop cleanly.
+        If this returns True when a server starts, the previous server did not stop cleanly.
         """
         return self._place is not None and self._place.mark(is_running=is_running)
 
@@ -292,7 +297,7 @@ class FileStorage(ABC):
 
     @abstractmethod
     def _newest_links(self, count: int) -> list[DecidedLink]:
-        """Return the newest *count* links, the oldest first."""
+        """Return the last *count* entries of the replicated log, oldest first."""
 
     @abstractmethod
     def _close_file(self) -> None:
@@ -315,7 +320,7 @@ class FileStorage(ABC):
         """
         Create the temporary file that will replace the state file.
 
-        A temporary file that a crash has left is removed first.
+        First remove any temporary file left over from a crash.
         """
         self.files.remove(self._beside(NEW))
         return self.files.create(self._beside(NEW))
@@ -437,7 +442,11 @@ class FileStorage(ABC):
         self._state, self.saves = state, saves
 
     def _loss(self, place: Place, state: DurableState) -> StorageError:
-        """Find out which file was taken away, and rescue the *state* if it is lost."""
+        """
+        Return an error that says which file was deleted, moved or changed.
+
+        If the state file is lost, first write *state* to a new directory to rescue it.
+        """
         if self._is_in_place():
             lost, advice = place.lock_path, "The state is intact: restart the server"
         elif not (place.lock.is_at(place.lock_name) or place.lock.is_deleted()):
@@ -520,7 +529,8 @@ class FileStorage(ABC):
         """
         Replace an empty state that was created for another cluster name or state machine.
 
-        So a first start with the wrong options does not bind the directory to them.
+        This lets an operator who first started the server with the wrong options correct them and
+        keep using the same directory.
         """
         self._close_file()
         state = DurableState(birth=birth, snapshot=Snapshot(value=self.machine.initial()))
@@ -546,7 +556,11 @@ class FileStorage(ABC):
 
 
 def _format_for(state: DurableState) -> int:
-    """Return the oldest format whose readers understand *state*, including its accepted link."""
+    """
+    Return the oldest format version that can represent *state*.
+
+    A log entry that the server has accepted counts too, even if that entry is not decided yet.
+    """
     accepted, charter = state.acceptor.accepted_value, state.snapshot.charter
     updates = accepted.updates if isinstance(accepted, Updates) else ()
     amendments = [update.command for update in updates if update.command[0] == MULTIPAXOS]

@@ -1,12 +1,15 @@
 """
-Stores the keys and values of a state in *blocks*: JSON objects that each hold many entries.
+Stores a state's keys and values in SQLite, as a log of *blocks*: JSON objects with many entries.
 
-The SQLite storage keeps these blocks as a log. From time to time it writes a *checkpoint* of the
-state, which appends the changed entries as new blocks, and never modifies a block. A table with one
-row per key would touch one of SQLite's pages for each changed key, and write about thirty times as
-many bytes. Superseded values are garbage. When garbage may fill half the log, it is compacted: all
-entries are appended again, some with each checkpoint, and the older blocks are deleted (Rosenblum
-and Ousterhout, The Design and Implementation of a Log-Structured File System, 1992; copying garbage
+From time to time the SQLite storage writes a *checkpoint*, which appends the changed entries to the
+log as new blocks. A block is *live* as long as it is needed to load the state.
+
+A block is never modified. A table with one row per key would touch one of SQLite's pages for each
+changed key, and write about thirty times as many bytes.
+
+Superseded values are garbage. When garbage may fill half the log, the log is compacted: all entries
+are appended again, some with each checkpoint, and the older blocks are deleted (Rosenblum and
+Ousterhout, The Design and Implementation of a Log-Structured File System, 1992; copying garbage
 collectors work the same way).
 """
 
@@ -28,16 +31,20 @@ from multipaxos.runtime.storage.link_rows import seal, texts_in
 from multipaxos.system.garbage import no_garbage_collection
 
 BLOCK_BYTES = 64 * 1024
-"""A block is closed once it reaches this size."""
+"""The target size of a block, in bytes. A block that has reached it gets no further entries."""
 GARBAGE_BYTES_MIN = 1024 * 1024
-"""The least amount of garbage for which a compaction is begun."""
+"""The minimum number of bytes of superseded values that makes it worth compacting the log."""
 DELETED_PER_SAVE = 16
 """The most blocks that one save deletes, which keeps saves short."""
 STEP_BYTES = 512 * 1024
-"""A checkpoint can be paused whenever it has written this much."""
+"""The number of bytes that a checkpoint writes before it yields to let other work run."""
 
 ENTRIES_FEW = 10_000
-"""The number of entries that are handled without a pause. They take a few milliseconds."""
+"""
+The number of entries that may be processed in one go, without yielding to other work.
+
+Processing this many takes a few milliseconds.
+"""
 
 ABSENT: Any = object()
 
@@ -46,7 +53,11 @@ _Item: TypeAlias = tuple[str, State]
 
 
 class _Block(msgspec.Struct, forbid_unknown_fields=True):
-    """``{"set":{"key":"value"},"gone":["another key"]}``; later blocks override earlier ones."""
+    """
+    One block, as in ``{"set":{"key":"value"},"gone":["deleted key"]}``.
+
+    If several blocks mention the same key, the latest block wins.
+    """
 
     set: dict[str, Any]
     gone: list[str]
@@ -69,17 +80,17 @@ class Blocks:
         self._oldest = 0
         """The number of the oldest block that has not been deleted yet."""
         self._bytes = 0
-        """The size of the live blocks."""
+        """The total size of the live blocks, in bytes."""
         self._bytes_alive = 0
-        """The estimated size of the live blocks, without the values that were superseded."""
+        """An estimate of how many bytes in the live blocks have not been superseded."""
         self._left: Iterator[str] | None = None
         """The keys that the compaction still has to copy; None if no compaction is in progress."""
         self._began_at = 0
         """The number of the first block that the current compaction has written."""
         self._bytes_before = 0
-        """The size of the live blocks when this compaction began."""
+        """The total size in bytes that the live blocks had when the current compaction began."""
         self.changed_bytes: int | None = 0
-        """The size of the changes that the last checkpoint wrote; None while one is unfinished."""
+        """How many bytes of changes the last checkpoint wrote; None if it has not finished."""
 
     def load(self, database: sqlite3.Connection, since: int, until: int) -> None:
         """Read the blocks in ``range(since, until)``. Raises DamagedError."""
@@ -100,10 +111,13 @@ class Blocks:
         self, database: sqlite3.Connection, now: Map[str, State], keys: Iterable[str] | None
     ) -> Iterator[None]:
         """
-        Append blocks until the log matches the new state *now*; yield wherever work may pause.
+        Write a checkpoint: append blocks until the log matches *now*, which is the new state.
 
-        *keys* are the keys in which *now* may differ from :attr:`entries`. If it is None, all
-        entries are compared. Do not call :meth:`sweep` before the generator has ended.
+        This generator yields wherever the work may pause. Do not call :meth:`sweep` before it has
+        ended.
+
+        *keys* lists the keys whose values may have changed since the last checkpoint. If *keys* is
+        None, all entries are compared.
         """
         then, self.entries = self.entries, now
         if self.changed_bytes is None or is_mostly_gone(then, now):
@@ -120,7 +134,8 @@ class Blocks:
             if size < STEP_BYTES:
                 break
             yield
-        # Count only the new keys' share of the bytes as growth. The rest replaces older values.
+        # Estimate how much the state has grown, from the fraction of the written keys that are new.
+        # The other keys only replace older values.
         self._bytes_alive += (
             appended * max(0, entry_count(now) - entry_count(then)) // max(1, count)
         )
@@ -160,7 +175,11 @@ class Blocks:
     def _append(
         self, database: sqlite3.Connection, items: Iterator[_Item], bytes_max: int
     ) -> tuple[int, int]:
-        """Append *items* until *bytes_max* is reached; return the bytes and the items written."""
+        """
+        Append *items* as blocks, until they run out or *bytes_max* bytes have been written.
+
+        Return the number of bytes and the number of items that were written.
+        """
         appended = count = 0
         while appended < bytes_max:
             block = _compose(items)
@@ -168,7 +187,7 @@ class Blocks:
                 break
             text = as_json(block)
             row = (self.until, text, seal(("block", self.until), text))
-            # A checkpoint that a crash has cut short may have left a block of this number.
+            # Use OR REPLACE, since a crash during a checkpoint may have left a row of this number.
             database.execute("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?)", row)
             self.until += 1
             appended += len(text)
@@ -184,11 +203,11 @@ def entries_of(machine: StateMachine, state: State) -> Map[str, State] | None:
 
 def is_mostly_gone(then: State, now: State) -> bool:
     """
-    Tell whether the old state *then* was large and the new state *now* has lost most of it.
+    Tell whether a large state has lost most of its entries, for example through FLUSHDB.
 
-    That happens after FLUSHDB, for example. A storage must then drop its reference to the old state
-    at once, so that the server can free the entries a few at a time. If the storage held the last
-    reference, dropping it would free them all in one long pause.
+    *then* is the old state, and *now* is the new one. If the answer is yes, a storage must drop its
+    reference to the old state at once, so that the server can free the entries a few at a time. If
+    the storage held the last reference, dropping it would free them all in one long pause.
     """
     return (count := entry_count(then)) > ENTRIES_FEW and count > 2 * entry_count(now) + ENTRIES_FEW
 
@@ -212,10 +231,10 @@ def keys_named(
     links: Sequence[Link], machine: StateMachine, *, at_most: int
 ) -> tuple[str, ...] | None:
     """
-    Return the keys that the requests in *links* (entries of the replicated log) name, each once.
+    Return the distinct keys used by the requests in *links* (entries of the replicated log).
 
-    Return None if there are more than *at_most* requests, because comparing all keys is then
-    cheaper. The state machine may also return None, if it cannot name the keys.
+    Return None if the state machine cannot tell the keys. Also return None if there are more than
+    *at_most* requests, because it is then cheaper for the caller to compare the whole state.
     """
     updates = [link.updates for link in links if isinstance(link, Updates)]
     if sum(map(len, updates)) > at_most:
@@ -248,9 +267,10 @@ def _differing(
     then: Mapping[str, State], now: Mapping[str, State], keys: Iterable[str] | None
 ) -> Steps[Iterator[_Item]]:
     """
-    Return the entries that differ between *then* and *now*, yielding now and then to pause.
+    Return the entries that differ between two states: *then* is the old one, *now* the new one.
 
-    Only *keys* are compared, unless the sizes of the two states show that other keys changed too.
+    If *keys* is given, only those keys are compared, unless the sizes of the two states show that
+    other keys changed too. This generator yields periodically, so that other work can run.
     """
     if keys is not None:
         changed, grown = [], 0

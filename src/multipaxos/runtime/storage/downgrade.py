@@ -1,9 +1,10 @@
 """
-Keeps releases that predate the log storage from starting with an empty state beside a log.
+Keeps older releases, which do not know the state file ``<uid>.state``, from starting without data.
 
-Those releases do not look for ``<uid>.state``. A dummy file ``<uid>.sqlite3`` or ``<uid>.json``
-would stop them. But it would stop newer releases too, because they would try to convert it to a
-log. So the log storage leaves other obstacles, which only the SQLite and JSON storages run into.
+That file belongs to the log storage. The older releases know only the SQLite and JSON storages. A
+dummy file ``<uid>.sqlite3`` or ``<uid>.json`` would stop those releases. But it would stop newer
+releases too, because they would try to convert it to a log. So the log storage leaves other
+obstacles, which only the SQLite and JSON storages run into.
 """
 
 from contextlib import closing, suppress
@@ -18,7 +19,7 @@ This file only keeps older versions of multipaxos, which cannot read that one, f
 
 
 def block_older_versions(log: Path, files: FileSystem) -> None:
-    """Leave the obstacles beside *log*. Raises OSError."""
+    """Create files next to *log* that keep older releases from starting. Raises OSError."""
     # Leave a dummy SQLite journal. Older releases use SQLite by default, and refuse to start if
     # they find a journal without its database.
     journal = log.with_suffix(".sqlite3-journal")
@@ -27,14 +28,15 @@ def block_older_versions(log: Path, files: FileSystem) -> None:
             file.write(0, NOTICE)
             file.sync()
         files.sync_directory(log.parent)
-    # If the server has used the JSON storage before, an older release would be started with that
-    # storage again. A directory in the place of its temporary file makes its first save fail.
+    # If the server once used the JSON storage, an older release would be started with that storage
+    # again. Make that release's first save fail, by creating a directory at the path where the JSON
+    # storage writes its temporary file.
     if files.exists(log.with_suffix(".json.old")):
         files.prepare(log.with_suffix(".json.new"))
 
 
 def remove_notice(database: Path, files: FileSystem) -> None:
-    """Remove the obstacle that a log has left beside *database*, but never a real journal."""
+    """Remove the dummy journal that blocks older releases, but never a real SQLite journal."""
     journal = database.with_suffix(".sqlite3-journal")
     with suppress(FileNotFoundError):
         if files.read(journal) == NOTICE:

@@ -24,15 +24,25 @@ NOT_SUPPORTED = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
 
 _identity_of: Callable[[os.stat_result], tuple[int, int]] = attrgetter("st_dev", "st_ino")
 _FULL_SYNC: int | None = None
-"""The fcntl that flushes the drive's cache on macOS, where fsync does not; else None."""
-with suppress(ImportError):  # Windows runs no servers, but the simulator imports this module.
+"""
+The fcntl command that flushes the drive's cache on macOS, or None on other systems.
+
+It is needed because fsync on macOS does not flush that cache.
+"""
+# Tolerate a missing fcntl, so that the simulator can import this module on Windows. Real servers,
+# which need fcntl, do not run there.
+with suppress(ImportError):
     import fcntl
 
     _FULL_SYNC = getattr(fcntl, "F_FULLFSYNC", None)
 
 
 class Stamp(NamedTuple):
-    """A file's device and inode (*file*), size and modification time, to detect changes."""
+    """
+    The metadata that is compared to detect that a file has changed.
+
+    *file* is the pair of the file's device number and inode number.
+    """
 
     file: tuple[int, int]
     size: int
@@ -52,7 +62,7 @@ class OpenFile(Protocol):
         """Empty the file."""
 
     def sync(self) -> None:
-        """Make what was written durable: the content, not the name."""
+        """Make the written data durable. This does not sync the file's directory entry."""
 
     def is_at(self, path: str) -> bool:
         """Return whether *path* leads to this file."""
@@ -71,16 +81,24 @@ class FileSystem(Protocol):
         """Create *directory* if necessary; raise StorageError if other users can write to it."""
 
     def lock(self, path: Path) -> OpenFile:
-        """Lock the file at *path*, creating it if necessary; BlockingIOError if it is locked."""
+        """
+        Open and lock the file at *path*, creating it if necessary.
+
+        Raises BlockingIOError if the file is already locked.
+        """
 
     def exists(self, path: Path) -> bool:
         """Return whether anything is at *path*, even a symbolic link that leads nowhere."""
 
     def locate(self, path: Path) -> Path:
-        """Return the file that *path* links to, or else *path*. It must be regular, or absent."""
+        """
+        Return the target of *path* if it is a symbolic link, and otherwise *path* itself.
+
+        Raises OSError if *path* exists but does not lead to a regular file.
+        """
 
     def stamp(self, path: Path) -> Stamp | None:
-        """Return the stamp of the file at *path*; None if it is missing or cannot be accessed."""
+        """Return the file's inode, size and mtime; None if it is missing or cannot be accessed."""
 
     def read(self, path: Path) -> bytes:
         """Return the content of the file at *path*."""
@@ -111,7 +129,11 @@ class RealFileSystem:
     """The real file system."""
 
     def prepare(self, directory: Path) -> None:
-        """Create *directory* and its parents for their owner only, and check its permissions."""
+        """
+        Create *directory* and any missing parents, with access for their owner only.
+
+        Then check that other users cannot write to *directory*.
+        """
         missing = [path for path in (directory, *directory.parents) if not path.exists()]
         for path in reversed(missing):
             _refuse_broken_link(path)
@@ -120,7 +142,7 @@ class RealFileSystem:
         _check_owner(directory)
 
     def lock(self, path: Path) -> OpenFile:
-        """Lock *path* until it is closed or the process exits."""
+        """Open and lock *path*. The lock lasts until the file is closed or the process exits."""
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -134,7 +156,11 @@ class RealFileSystem:
         return os.path.lexists(path)
 
     def locate(self, path: Path) -> Path:
-        """Follow a symbolic link at *path*, so that a new file replaces the link's target."""
+        """
+        Return the target of *path* if it is a symbolic link, and otherwise *path* itself.
+
+        A caller that replaces the file at the returned path thus leaves the symbolic link intact.
+        """
         _refuse_broken_link(path)
         if path.exists() and not path.is_file():
             raise OSError(errno.EINVAL, "it is not a regular file")
@@ -145,7 +171,7 @@ class RealFileSystem:
         return target
 
     def stamp(self, path: Path) -> Stamp | None:
-        """Return the stamp of *path*."""
+        """Return the file's inode, size and mtime; None if it is missing or cannot be accessed."""
         try:
             status = path.stat()
         except OSError:
@@ -176,7 +202,7 @@ class RealFileSystem:
         old.replace(new)
 
     def sync(self, path: Path) -> None:
-        """Sync *path* through a new descriptor, which also covers other processes' writes."""
+        """Open and sync the file at *path*. This also flushes what other processes wrote to it."""
         _sync_path(path, os.O_RDONLY)
 
     def rewrite(self, path: Path) -> None:
@@ -270,7 +296,7 @@ class _RealFile:
 
 
 class _RealLockFile(_RealFile):
-    """An open file with an advisory lock, held until the process that took it closes it."""
+    """An open file with an advisory lock. Only the process that took the lock can release it."""
 
     def __init__(self, descriptor: int) -> None:
         super().__init__(descriptor)
@@ -316,11 +342,13 @@ def _check_owner(directory: Path) -> None:
 
 def _is_given_to_group(status: os.stat_result) -> bool:
     """
-    Return whether a platform deliberately gave write access to one of our groups only.
+    Return whether a directory was deliberately made writable for a group that this process is in.
 
-    That is how Kubernetes (``fsGroup``) and OpenShift hand a volume to a program that does not run
-    as root: the setgid bit is set, or the owner is root. A directory of our own that was made
-    group-writable by mistake shows neither sign.
+    Kubernetes (``fsGroup``) and OpenShift do this to hand a volume to a program that does not run
+    as root. There are two signs of it: the setgid bit is set, or the owner is root. A directory of
+    our own that was made group-writable by mistake shows neither sign.
+
+    The result is always False for a world-writable directory.
     """
     is_on_purpose = bool(status.st_mode & stat.S_ISGID) or status.st_uid == 0 != os.geteuid()
     return (

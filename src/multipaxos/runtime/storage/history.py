@@ -1,8 +1,8 @@
 """
-The history of decided links (entries of the replicated log): its compaction, cache and replay.
+Compacts, caches and replays the history of decided *links* (entries of the replicated log).
 
-A master renews its lease by adding a link to the log. To save space, the older part of the history
-merges a lease and its consecutive renewals into one link.
+The master server renews its lease on leadership by adding a link to the log. To save space, a lease
+and its consecutive renewals are merged into one link in the older part of the history.
 """
 
 from collections import deque
@@ -34,7 +34,11 @@ _LEASE = b'{"kind":"master"'
 
 
 def listed_max(history_max: int) -> int:
-    """Return how many of the newest links stay unmerged in a history of *history_max* links."""
+    """
+    Return how many of the newest links are kept unchanged in a history of *history_max* links.
+
+    Among the older links, consecutive renewals of the master's lease are merged to save space.
+    """
     return history_max // 2
 
 
@@ -128,9 +132,9 @@ def replay(
 ) -> Snapshot:
     """Apply *links* in order to *snapshot*, the replicated state before them; return the result."""
     for decided in links:
-        # Reads are skipped. To tell reads from writes, use the version of the state machine that
-        # first applied this link. A command that is a read today may have been a write in that
-        # version, and then it was recorded in its client's session.
+        # Skip the reads. To tell reads from writes, ask the version of the state machine that
+        # originally applied this link. A command that is a read today may have been a write in that
+        # version. Such a command must be replayed, because it updated its client's session record.
         in_force = machine.of_version(version_of_machine(snapshot.charter))
         snapshot = apply_link(
             snapshot,

@@ -31,7 +31,11 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class _Content(Identity, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The identity, followed by the state: ``{"format":2,"cluster":"main","uid":"A",…}``."""
+    """
+    The file's content: the fields that identify the server, followed by its state and history.
+
+    It begins like this: ``{"format":4,"cluster":"main","uid":"A",…}``.
+    """
 
     saves: int
     state: msgspec.Raw
@@ -40,9 +44,10 @@ class _Content(Identity, frozen=True, forbid_unknown_fields=True, kw_only=True):
 
 class JsonStorage(FileStorage):
     """
-    Each save writes ``<uid>.json.new``, syncs it, renames it to ``<uid>.json`` and syncs the name.
+    Keeps a server's state in the file ``<uid>.json``.
 
-    ``<uid>.json`` always holds a complete state, old or new.
+    Each save writes ``<uid>.json.new``, syncs it, renames it to ``<uid>.json`` and syncs the
+    directory. So ``<uid>.json`` always holds a complete state, either the old or the new one.
     """
 
     kind = "json"
@@ -52,7 +57,11 @@ class JsonStorage(FileStorage):
         super().__post_init__()
         self._history = KeptLinks(self.history_max)
         self._stamp: Stamp | None = None
-        """The file's inode, size and time when it was written, to notice outside changes."""
+        """
+        The file's inode, size and modification time, as recorded after our last write.
+
+        They are used to detect changes made by other programs.
+        """
 
     @override
     def _read(self) -> Contents | None:
@@ -116,4 +125,4 @@ class JsonStorage(FileStorage):
 
     @override
     def _close_file(self) -> None:
-        """Nothing stays open between saves."""
+        """Do nothing, because this storage keeps no file open between saves."""

@@ -1,8 +1,9 @@
 """
-The links (entries of the replicated log) in the SQLite storage.
+Stores *links* (entries of the replicated log) in SQLite, and tracks when a state checkpoint is due.
 
-Each link is written once, when it is accepted or decided. The resulting state is written only
-occasionally, as a *checkpoint*. This module also tracks the links since the last checkpoint.
+Each link is written once: when this server *accepts* it (votes for it in Paxos), or when it is
+*decided* (becomes final). The state that results from the links is written only occasionally, as a
+*checkpoint*. Some links only grant or renew the master server's *lease* on leadership.
 """
 
 import sqlite3
@@ -20,22 +21,35 @@ from multipaxos.runtime.storage.base import DamagedError
 from multipaxos.runtime.storage.history import join, join_all, listed_max
 
 CHECKPOINT_BYTES_MIN = 512 * 1024
-"""The least total size of new links that makes a checkpoint due. Fewer links replay quickly."""
+"""
+The minimum number of bytes of new links between two checkpoints.
+
+A smaller amount is not worth a checkpoint, because it can be replayed quickly after a restart.
+"""
 LARGE_WORD_BYTES = 11 * 1024
-"""The average size of a command's argument above which the links count as large."""
+"""
+The threshold for large values, in bytes.
+
+Links count as large if the average size of their commands' arguments exceeds this threshold.
+"""
 CHECKPOINT_BYTES_OF_LARGE = 16 * 2**20
 """
-The least total size of new links that makes a checkpoint due, if those links are large.
+The minimum number of bytes of new links between two checkpoints, if the links hold large values.
 
-It is higher than CHECKPOINT_BYTES_MIN because large links replay faster per byte, and a checkpoint
-after each large value would write every such value twice.
+It is higher than CHECKPOINT_BYTES_MIN for two reasons. Large values replay faster per byte. And a
+checkpoint after each large value would write every such value twice.
 """
 HISTORY_BYTES_MAX = 64 * 1024 * 1024
-"""The size limit of the history of links. Above it, fewer links are kept than is configured."""
+"""
+The limit on the total size of the stored links, in bytes.
+
+Above it, old links are deleted even if that leaves fewer than the configured number of links.
+"""
 DELETED_PER_SAVE = 16
 """
-How many old links are deleted together. Deleting one in each save would make each save write one
-more of SQLite's pages.
+The number of old links that are deleted in one batch.
+
+Deleting them one per save would cost every save the write of an extra SQLite page.
 """
 LEASES = """length(text) <= 128 AND substr(text, 1, 16) = CAST('{"kind":"master"' AS BLOB)"""
 """
@@ -66,7 +80,7 @@ class Checkpoint:
     """Tracks the checkpoint on disk and the links since then, to tell when the next one is due."""
 
     def __init__(self, *, uid: str, is_keyed: bool) -> None:
-        """Start without a checkpoint. *uid* staggers the servers' checkpoints."""
+        """Start without a checkpoint. The server's id *uid* seeds the timing of its checkpoints."""
         # Each server multiplies the threshold for a checkpoint by a factor of its own. Otherwise
         # all servers would write their checkpoints at the same link, and clients would stall.
         self._spread = 1 + crc32(uid.encode()) % CHECKPOINT_BYTES_MIN / (2 * CHECKPOINT_BYTES_MIN)
@@ -76,12 +90,12 @@ class Checkpoint:
         self.is_outdated = False
         """Whether a setting that affects replaying has changed since the checkpoint was written."""
         self.links: list[Link] = []
-        """The links since the checkpoint. They are kept only for a state with keys."""
+        """The links since the checkpoint. They are kept only if the state is a key-value map."""
         self._links_size = 0
         self._words = 0
         """The number of command names and arguments in the links since the checkpoint."""
         self._size = 0
-        """The least total size of links at which the next checkpoint is due."""
+        """The minimum number of bytes of new links to wait for before the next checkpoint."""
 
     def is_due(self) -> bool:
         """Return whether the checkpoint is outdated, or the links after it have grown too large."""
@@ -115,7 +129,7 @@ class Checkpoint:
 
 @dataclass(frozen=True, slots=True)
 class AcceptedRow:
-    """The row of the link in progress: a value that is accepted but not yet decided."""
+    """The row of a link that this server has accepted in Paxos, but that is not yet decided."""
 
     number: int
     link: Link
@@ -127,7 +141,7 @@ class LinkRows:
     """
     The table of links: the decided ones, and the one that is accepted but not yet decided.
 
-    An accepted value is usually decided next, and then keeps its row.
+    The accepted link usually becomes the next decided one. Its row is then not written again.
     """
 
     def __init__(self, *, history_max: int) -> None:
@@ -145,14 +159,18 @@ class LinkRows:
         self._joined_to = 0
         """Below this number, leases have been merged with their renewals."""
         self._bytes = 0
-        """The total size of the rows' texts."""
+        """The total size of the stored links' JSON texts, in bytes."""
         self._count = 0
         """The number of decided links, counting a lease and its consecutive renewals as one."""
 
     # -------------------------------------------------------------------------------------- reading
 
     def load(self, database: sqlite3.Connection, instance: int) -> None:
-        """Load the table's bookkeeping; links from *instance* on are undecided."""
+        """
+        Initialize this object's counters from the table of links.
+
+        *instance* is the number of the first link that is not yet decided.
+        """
         oldest, size = database.execute(
             "SELECT min(number), total(length(text)) FROM links"
         ).fetchone()
@@ -197,7 +215,11 @@ class LinkRows:
     # -------------------------------------------------------------------------------------- writing
 
     def put(self, database: sqlite3.Connection, save: Save) -> list[tuple[Link, int]]:
-        """Write the links of *save* that are not stored yet; return the decided ones with sizes."""
+        """
+        Write those links in *save* that are not stored yet.
+
+        Return all decided links in *save*, each paired with its size in bytes.
+        """
         undecided, links = self.accepted, []
         for decided in save.decided:
             text = encode_link(decided.link)
@@ -216,7 +238,7 @@ class LinkRows:
         accepted = _accepted_row(save.state, undecided)
         if accepted is not undecided:
             if undecided is not None:
-                # This value was accepted but never decided.
+                # Delete the row of the link that was accepted earlier: it was never decided.
                 self._drop(database, undecided.number, undecided.text)
             if accepted is not None:
                 self._put(database, accepted.number, accepted.text, accepted.checksum)
@@ -241,11 +263,12 @@ class LinkRows:
             self._delete_oldest(database)
 
     def _join_renewals(self, database: sqlite3.Connection, until: int) -> None:
-        """Continue merging leases with their renewals, in links before *until*."""
+        """Merge the next batch of leases with their renewals. Stop before link number *until*."""
         which = f"WHERE number >= ? AND number < ? AND {LEASES} ORDER BY number LIMIT ?"
         at_most = DELETED_PER_SAVE + 1
         leases = _intact(database, which, (self._joined_to, until, at_most))
-        # Revisit the last link examined: the next one may renew it.
+        # Let the next call start at the last link examined here, because the link after that one
+        # may be its renewal.
         self._joined_to = leases[-1].number if len(leases) == at_most else until - 1
         joined = join_all(leases)
         for link in set(leases).difference(joined):
@@ -290,9 +313,10 @@ def texts_in(
     database: sqlite3.Connection, kind: str, numbers: range, missing: str
 ) -> Iterator[bytes]:
     """
-    Yield the texts of the links or blocks with these *numbers*.
+    Yield the text of each row whose number is in *numbers*.
 
-    If any row is absent, raise a DamagedError with the message *missing*.
+    *kind* selects the table: "link" for log entries, or "block" for the parts of a checkpoint. If
+    any row is absent, raise a DamagedError, using *missing* as its message.
     """
     which, count = "WHERE number >= ? AND number < ? ORDER BY number", 0
     with closing(_select(database, kind, which, (numbers.start, numbers.stop))) as rows:

@@ -1,13 +1,14 @@
 """
-The contents of the log storage's records; :mod:`.records` frames them.
+The records of a server's state file, which hold *links* (replicated log entries) and Paxos votes.
 
-A *link* is an entry of the replicated log, and the *votes* are the server's Paxos promise and
-acceptances.
+The *votes* are the server's Paxos promise and acceptances.
 
 The file begins with a *checkpoint*, a copy of the whole state. That consists of one ``header``
 record, any number of ``history`` records (recent links) and ``entries`` records (keys and values),
 one ``snapshot`` (the rest of the replicated state), and a ``save`` with all votes. Each later
 ``save`` tells what is new since the save before it.
+
+The module :mod:`.records` adds a length and a checksum to each record.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -64,7 +65,10 @@ from multipaxos.system.garbage import no_garbage_collection
 HEADER, HISTORY, ENTRIES, SNAPSHOT, SAVE = b"header", b"history", b"entries", b"snapshot", b"save"
 
 _AS_ACCEPTED = Raw(b"null")
-"""Written in place of a link that the previous save accepted, so that it is not written twice."""
+"""
+A placeholder for the link that the previous save recorded as accepted. It avoids writing the same
+link twice.
+"""
 _NONE = Raw()
 
 
@@ -74,7 +78,7 @@ class Header(Identity, frozen=True, forbid_unknown_fields=True, kw_only=True):
     saves: int
     """The number of saves that came before this file's first save record."""
     link: int
-    """The checkpoint holds the state after all links below this number."""
+    """The number of the first link that has not been applied to the checkpoint's state."""
     sessions_max: int
     has_entries: bool
     """Whether the keys are in ``entries`` records instead of in the snapshot."""
@@ -84,7 +88,8 @@ class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """
     One save, as in ``{"promised":[1,"A"],"accepted":[1,"A"],"decided":[null],"value":{…}}``.
 
-    The promise and the acceptance are for the link that follows the *decided* ones.
+    The fields *promised* and *accepted* are the server's votes on the first link that it does not
+    yet know to be decided.
     """
 
     promised: tuple[int, str]
@@ -100,11 +105,12 @@ class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """
     early: tuple[wire.EarlyVote, ...] = ()
     """
-    Acceptances of later links, which a master with several links in flight has asked for.
+    Acceptances of links beyond the first undecided one. They occur when the master proposes several
+    links at a time.
 
-    A record lists only the new ones, except that a record with the field *life* lists them all.
-    Such an acceptance is kept until the server reaches its link. Later records do not repeat the
-    accepted value, but refer to it by a short id, its *tag*.
+    A record normally lists only the new acceptances. If it has the field *life*, it lists them all.
+    Each acceptance is kept until all links before its link are decided. Later records do not repeat
+    the accepted value, but refer to it by a short id, its *tag*.
     """
 
 
@@ -116,15 +122,15 @@ _saves = msgspec.json.Decoder(_Save)
 
 def save_text(state: DurableState, before: DurableState, decided: Iterable[DecidedLink]) -> bytes:
     """
-    Return the record of one save: what has changed from *before* to *state*.
+    Return the record of one save: what has changed between the states *before* and *state*.
 
-    *decided* are the links that were decided in between.
+    *decided* holds the links that were decided in between.
     """
     acceptor, known, early = state.acceptor, before.acceptor.accepted_value, before.early_votes
     record = _Save(acceptor.promised_id, acceptor.accepted_id, [])
     for each in decided:
         record.decided.append(_written(each.link, known, early))
-        known = None  # The earlier acceptance was for the first of these links only.
+        known = None  # The value accepted in *before* can match only the first decided link.
     if acceptor.accepted_id != LOWEST:
         record.value = _written(acceptor.accepted_value, known, early)
     if life_of(before) != life_of(state):
@@ -136,7 +142,7 @@ def save_text(state: DurableState, before: DurableState, decided: Iterable[Decid
 
 
 def _written(link: Link, accepted: Link | None, early: Iterable[EarlyVote]) -> Raw:
-    """Return the JSON of *link*, or a short reference if an earlier record holds it as a vote."""
+    """Return the JSON of *link*, or a short reference if it was already saved as accepted."""
     if link is accepted or (accepted is not None and link == accepted):
         return _AS_ACCEPTED
     for vote in early:
@@ -151,10 +157,10 @@ def checkpoint_records(
     """
     Return the records that begin a file. Most are encoded only when they are asked for.
 
-    Only the votes and the first block of the history are encoded right away, because they may hold
-    a very large link. A save that brings such a link runs in a background thread, where slow
-    encoding does no harm. The later saves, which write the other records, may run in the event
-    loop.
+    The votes and the first block of *history* (the recent links) are encoded right away, because
+    they may hold a very large link. If the current save adds a very large link, this call runs in a
+    background thread, where slow encoding does no harm. The other records are encoded during later
+    saves, which may run in the event loop.
     """
     state, snapshot = contents.state, contents.state.snapshot
     entries = entries_of(machine, snapshot.value)
@@ -208,7 +214,7 @@ def read_header(records: Iterator[Record], path: Path) -> Header:
 def read_log(
     records: Iterator[Record], path: Path, machine: StateMachine, history: KeptLinks
 ) -> Contents:
-    """Return the state after the last of *records*, and add its links to *history*."""
+    """Return the state that *records* describe, and add the decided links in them to *history*."""
     header = read_header(records, path)
     with no_garbage_collection():
         snapshot = _read_checkpoint(records, header, history)
@@ -243,7 +249,12 @@ def read_log(
 
 
 def _link_in(raw: Raw, accepted: bytes, early: Sequence[EarlyVote]) -> bytes:
-    """Return the text of the link in *raw*, which may refer to an earlier record's vote."""
+    """
+    Return the encoded link that *raw* stands for.
+
+    *raw* is either the link itself, or a reference to a link that an earlier record saved as
+    accepted.
+    """
     text = bytes(raw)
     if not text.startswith(b'"'):
         return accepted if raw == _AS_ACCEPTED else text

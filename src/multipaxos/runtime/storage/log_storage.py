@@ -1,5 +1,5 @@
 """
-The state in a log file: a *checkpoint* (a full copy), and one record for each save since.
+Stores a server's state in a log file: a *checkpoint* (a full copy), then one record per save.
 
 A *link* is an entry of the replicated log, which is not the same as this file.
 """
@@ -34,20 +34,24 @@ from multipaxos.runtime.storage.records import Record, RecordWriter, read_record
 from multipaxos.runtime.storage.sqlite_storage import SqliteStorage
 
 HISTORY_BYTES_MAX = 4 * 2**20
-"""The size limit of the history of links, which is kept in memory and in every checkpoint."""
+"""
+The size limit of the *history*: the most recent entries of the replicated log, which are kept in
+memory and in every checkpoint.
+"""
 WORDS_OF_A_SAVE = 40
 """
-The fixed cost of replaying one save, in words. A word is a command's name or one argument.
+The fixed cost of replaying one save, expressed as the number of words that take as long to replay.
+A word is a command's name or one argument.
 
-The estimate is generous, because a state machine without keys computes a checksum of its whole
-state after every link.
+The estimate is high on purpose, to cover the slowest case: a state machine whose state is not
+divided into keys computes a checksum of the whole state after every entry of the replicated log.
 """
 BOOKKEEPINGS_MIN = 25
 """
 The storage does its bookkeeping at least this many times between two checkpoints.
 
-Bookkeeping means adding the newest links to the history, and testing whether a checkpoint is due.
-Doing that in every save would delay each Paxos reply.
+Bookkeeping means updating the list of recently decided log entries, and testing whether a
+checkpoint is due. Doing that in every save would delay each Paxos reply.
 """
 
 
@@ -61,7 +65,7 @@ class _NextFile:
     value: State
     """The state machine's state that the checkpoint holds."""
     saves: deque[bytes] = field(default_factory=deque)
-    """The saves since the checkpoint began, which are written after it."""
+    """The records of the saves made since the checkpoint began. They follow it in the new file."""
     checkpoint_size: int = 0
     synced_size: int = 0
     steps: Generator[None, None, None] = field(init=False)
@@ -85,12 +89,14 @@ class _NextFile:
 
 class LogStorage(FileStorage):
     """
-    One file, ``<uid>.state``, to which a save appends one record with one write and one sync.
+    Storage in one file, ``<uid>.state``. A save appends one record, with one write and one sync.
 
-    A link is written once, when it is accepted or decided; loading replays the links from the
-    checkpoint at the start of the file. When that would take too long, a new checkpoint is written
-    to ``<uid>.state.new``, a piece with each save, followed by the saves that came meanwhile. Then
-    that file is synced and renamed. So ``<uid>.state`` always holds the whole state.
+    Each entry of the replicated log is written once, when it is accepted or decided. Loading reads
+    the checkpoint at the start of the file, and replays the later entries.
+
+    Once replaying would take too long, a new checkpoint is written to ``<uid>.state.new``, a piece
+    with each save. The saves made in the meantime are appended to the new file, which is then
+    synced and renamed. So ``<uid>.state`` always holds the whole state.
     """
 
     kind = "log"
@@ -98,18 +104,18 @@ class LogStorage(FileStorage):
 
     replay_words: ClassVar = 200_000
     """
-    The number of words (command names and arguments) in the saves since the last checkpoint that
-    makes a new checkpoint due. This many words replay in under a second.
+    A new checkpoint is due once the saves since the last one hold this many words (command names
+    and arguments). Replaying this many words takes less than a second.
     """
     replay_bytes: ClassVar = 64 * 2**20
-    """The total size of the saves since the last checkpoint that makes a new checkpoint due."""
+    """A new checkpoint is due once the saves since the last one add up to this many bytes."""
     step_bytes: ClassVar = 128 * 1024
     """While a new checkpoint is being written, each save writes at least this much of it."""
     step_factor: ClassVar = 4
     """
-    How many extra bytes of the new checkpoint's file a save writes for each byte of its own record.
-
-    They come on top of *step_bytes*, so that the new file catches up with the growing log.
+    While a new checkpoint is being written, a save of n bytes also writes
+    ``step_bytes + step_factor * n`` bytes to the checkpoint's file. So that file catches up with
+    the growing log.
     """
     unsynced_bytes: ClassVar = 2**20
     """
@@ -121,12 +127,12 @@ class LogStorage(FileStorage):
     def __post_init__(self) -> None:
         super().__post_init__()
         # Each server multiplies the thresholds for a checkpoint by a factor of its own. Otherwise
-        # all servers would write their checkpoints at the same link.
+        # all servers would write their checkpoints at the same time.
         self._spread = 1 + crc32(self.uid.encode()) % 1000 / 2000
         self._name = str(self.named_path)
         self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
         self._unlisted: list[DecidedLink] = []
-        """The decided links that have not been added to the history yet."""
+        """The decided log entries that have not been added to ``_history`` yet."""
         self._bookkeeping_at = 0
         """The file size at which the next bookkeeping is due; see BOOKKEEPINGS_MIN."""
         self._writer: RecordWriter | None = None
@@ -134,11 +140,11 @@ class LogStorage(FileStorage):
         """The file with the next checkpoint, while it is being written."""
         self._checkpoint_size = 0
         self._words = 0
-        """The number of words that loading would have to replay."""
+        """How much loading would have to replay, counted in command names and arguments."""
         self._torn_bytes = 0
         """The size of an incomplete last record that loading found."""
         self._format = 0
-        """The format that the open file's header states."""
+        """The format version in the header of the open file."""
 
     @property
     def is_writing_checkpoint(self) -> bool:
@@ -172,8 +178,9 @@ class LogStorage(FileStorage):
     def _adopt(
         self, state: DurableState, saves: int, history: Iterable[DecidedLink] | None
     ) -> None:
-        # The last record and the file's directory entry may so far be only in the system's cache.
-        # Writing a new file syncs both, and drops a half-written last record.
+        # Rewrite the whole file. The last record of the loaded file, and the file's directory
+        # entry, may not have reached the disk yet. Rewriting makes both durable, and also drops a
+        # half-written last record.
         if history is not None:
             self._history = KeptLinks(self.history_max, HISTORY_BYTES_MAX)
             self._history.add_decided(history)
@@ -228,7 +235,7 @@ class LogStorage(FileStorage):
             writer.file.close()
 
     def _list_links(self) -> None:
-        """Add the newest links to the history."""
+        """Move the newly decided log entries from ``_unlisted`` to ``_history``."""
         links, self._unlisted = self._unlisted, []
         self._history.add_decided(links)
 
@@ -238,7 +245,7 @@ class LogStorage(FileStorage):
             # A new format needs a new header, and so a new file.
             self._format == self.identity.format
             # A new version of a user's state machine needs a new checkpoint. After a restart, the
-            # old version's code may be gone, so the earlier links could not be replayed.
+            # old version's code may be gone, so the earlier log entries could not be replayed.
             and (self.machine.is_built_in or not switches_version(save, before))
             and only_links_lead_to(save, before)
         )

@@ -17,12 +17,13 @@ class Place:
     """
     A state directory, locked for one server from construction until *lock* is closed.
 
-    *lock* is the open lock file. It notes the holder's process id and, after each save, the state
-    file's id and save count. The note is not synced, but it is never ahead of the state, and it
-    survives a process crash. So a state with fewer saves than noted is an old copy.
+    *lock* is the open lock file. It contains a *note*: the server's process id, the state file's
+    id, and the number of saves so far. The note is updated after each save. It is not synced, but
+    it is never ahead of the state, and it survives a process crash. So a state file with fewer
+    saves than the note says is an old copy.
 
-    While a server is running, the note begins with a tab. So a server that finds a tab at its start
-    knows that its last run has crashed. Earlier releases ignore the tab.
+    While a server is running, the note begins with a tab. If a starting server finds that tab, its
+    previous run has crashed. Earlier releases ignore the tab.
     """
 
     def __init__(self, directory: Path, uid: str, files: FileSystem) -> None:
@@ -47,9 +48,10 @@ class Place:
         self.note(file, saves)
         self.noted = {file: saves} if saves else {}
         """
-        The save counts that were found at the start, by the state file's id.
+        Maps a state file's id to its number of saves, as the lock files gave it at startup.
 
-        They include the count of a state that was rescued into another directory.
+        Two lock files are read: the one in *directory*, and the one in the rescue directory, where
+        a running server writes its state if its state file disappears.
         """
         with suppress(OSError):
             file, saves = _read_note(files.read(rescue_directory(directory, uid) / f"{uid}.lock"))
@@ -62,10 +64,12 @@ class Place:
         try:
             self.lock.write(0, b"%s%9d %s %20d\n" % (mark, self._process, file.encode(), saves))
         except OSError:
-            return  # An outdated note is harmless: it only weakens the check for old copies.
+            # Ignore the error. An outdated save count only weakens the check that detects when the
+            # state file has been replaced by an old copy.
+            return
 
     def mark(self, *, is_running: bool) -> bool:
-        """Note whether a server *is_running* here; return what was noted before."""
+        """Record in the lock file whether the server is running; return the previous setting."""
         was_running, self.is_running = self.is_running, is_running
         with suppress(OSError):
             self.note(*_read_note(self.lock.read(0, LOCK_BYTES_MAX)))

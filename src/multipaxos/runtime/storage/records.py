@@ -48,7 +48,7 @@ class RecordWriter:
         self.size = 0
         """The size of the records so far, without the preallocated zeros."""
         self._checksum = 0
-        """The last record's checksum, which the next one continues."""
+        """The last record's checksum, which is the starting value for the next record's CRC."""
         self._offset = 0
         """Where the last record begins."""
         self._head = b""
@@ -60,7 +60,7 @@ class RecordWriter:
         """Write a record, which is not durable yet. With *reserves*, also preallocate space."""
         self._checksum = crc32(text, crc32(kind, self._checksum))
         head = _HEAD_FORM % (self._checksum, len(text), kind)
-        # Unlike formatting, joining long bytes releases the GIL.
+        # Use join() rather than % formatting, because join() releases the GIL for long bytes.
         record = b"".join((head, text, b"\n"))
         self._offset, self._head = self.size, head
         self.size += len(record)
@@ -73,13 +73,15 @@ class RecordWriter:
         """
         Write a record, and yield after each piece of a long one.
 
-        The head is written last, so use this only for a file that is not the live log yet.
+        A long record is invalid until the end, because its checksum and length are written last.
+        So use this method only for a new file that has not yet replaced the server's state file.
         """
         if len(text) <= LONG_BYTES:
             self.append(kind, text)
             return
         offset, checksum = self.size, crc32(kind, self._checksum)
-        self.file.write(offset, bytes(HEAD_BYTES))  # The checksum is known only at the end.
+        # Write zeros in place of the record's header, because the checksum is not known yet.
+        self.file.write(offset, bytes(HEAD_BYTES))
         self.size += HEAD_BYTES
         for start in range(0, len(text), LONG_BYTES):
             self.file.write(self.size, piece := text[start : start + LONG_BYTES])
@@ -91,7 +93,7 @@ class RecordWriter:
         self.size, self._checksum = self.size + 1, checksum
 
     def is_at(self, path: str) -> bool:
-        """Return whether this file is still at *path*, and still has the last record written."""
+        """Return whether this file is still at *path*, and still contains our latest record."""
         return self.file.is_at(path) and self.file.read(self._offset, HEAD_BYTES) == self._head
 
 

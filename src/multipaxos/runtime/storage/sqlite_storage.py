@@ -1,8 +1,7 @@
 """
-The state in an SQLite database, with one small transaction per save.
+Stores a server's *links* (replicated log entries), Paxos votes and state in an SQLite database.
 
-A *link* is an entry of the replicated log. The *votes* are the server's Paxos promise and
-acceptance.
+Each save is one small transaction. The *votes* are the server's Paxos promise and acceptance.
 """
 
 import sqlite3
@@ -80,11 +79,11 @@ LOG_PAGES = 1000
 """When SQLite's write-ahead log has this many pages, SQLite moves them into the database."""
 PAGE_BYTES_PER_LINK_BYTE = 8
 """
-The most bytes of changed data that checkpoints should write for each byte of links.
+The most bytes of changed data that checkpoints should write per byte of the replicated log.
 
-It applies to a state with large collections, such as lists and hashes. These are stored in pieces,
-called pages, and a short link can change many pages. So the next checkpoint waits until the links'
-size times this factor exceeds what the last checkpoint wrote.
+This limit applies only if the state has large collections, such as lists and hashes. These are
+stored in pieces, called pages, and a short command can change many pages. So after a checkpoint has
+written n bytes of changes, the next one waits until the log has grown by n divided by this number.
 """
 LOG_BYTES_MAX = 16 * 1024 * 1024
 """The size to which SQLite truncates its write-ahead log after moving it into the database."""
@@ -92,18 +91,17 @@ LOG_BYTES_MAX = 16 * 1024 * 1024
 
 class SqliteStorage(FileStorage):
     """
-    Stores each link in a row, and from time to time a checkpoint of the state.
+    Stores each link (log entry) in a row, and from time to time a checkpoint of the state.
 
     A link is written once, when its value is accepted. It counts as decided once the server has
-    moved on to a later link. The resulting state is not saved each time. The disk holds the state
-    at an earlier link, a *checkpoint*, and loading replays the links since then (as in any
-    log-structured store; Lampson and Sturgis 1976). A new checkpoint is written when those links
-    take more space than the last checkpoint, or when the server skips links by copying a peer's
-    state.
+    moved on to a later link. The state that results from a link is not saved each time. Loading
+    reads the last checkpoint and replays the links since then (as in any log-structured store;
+    Lampson and Sturgis 1976). A new checkpoint is written when those links take more space than the
+    last checkpoint, or when the server skips links by copying a peer's state.
 
     If the state machine has keys, a checkpoint adds only the changed keys to the table ``blocks``.
-    All the rest of a checkpoint is the one row of the table ``snapshot``. The table ``votes`` holds
-    the votes, and ``life`` holds the fields that rarely change.
+    Everything else in a checkpoint goes into the single row of the table ``snapshot``. The table
+    ``votes`` holds the votes, and ``life`` holds the fields that rarely change.
 
     The database runs in WAL mode with ``synchronous=FULL``: a commit returns once it is on disk.
     The latest commits are in ``<uid>.sqlite3-wal``, which is part of the state. The first save
@@ -122,7 +120,10 @@ class SqliteStorage(FileStorage):
         super().__post_init__()
         self._database: sqlite3.Connection | None = None
         self._stamps: list[Stamp | None] = []
-        """The inode, size and time of the database and its -wal file, to notice outside changes."""
+        """
+        The inode, size and modification time of the database file and of its -wal file. They reveal
+        whether another program has changed these files.
+        """
         self._begin()
 
     def _begin(self) -> None:
@@ -137,8 +138,8 @@ class SqliteStorage(FileStorage):
         """Whether the checkpoint's keys are in the table of blocks."""
         self._life: tuple[object, ...] = ()
         """
-        What the table ``life`` holds now: the rarely changing fields, and the acceptances of later
-        links.
+        A copy of what the table ``life`` holds now: the state's rarely changing fields, and the
+        values that the server has accepted for links beyond the first undecided one.
         """
         self._life_checksum = b""
         self._format = 0
@@ -152,7 +153,7 @@ class SqliteStorage(FileStorage):
             self._refuse_remains()
             return None
         if self.path.stat().st_size == 0:
-            # SQLite would treat an empty file as a new database.
+            # Refuse an empty file here, because SQLite would treat it as a new database.
             raise DamagedError("it is empty")
         self._sync_all_files()
         try:
@@ -167,12 +168,14 @@ class SqliteStorage(FileStorage):
         return contents
 
     def _sync_all_files(self) -> None:
-        # Do this before SQLite opens the files: closing a file here would release SQLite's locks.
+        # Make the files durable before we act on their contents: a failed or interrupted commit may
+        # be readable although it is not on disk. Once a sync has failed, another sync is not
+        # enough, and the data must be written again. Rewriting SQLite's write-ahead log suffices,
+        # because each commit stays there until SQLite has moved it into the database and synced
+        # the database.
         #
-        # A failed or interrupted commit may be readable but not durable. It must be durable before
-        # we act on it. Once a sync has failed, another sync is not enough: the data must be written
-        # again. Rewriting SQLite's write-ahead log suffices, because each commit stays there until
-        # SQLite has moved it into the database and synced the database.
+        # Call this method before SQLite opens the files. It opens and closes them, and closing a
+        # file releases all of the process's locks on it, including SQLite's.
         for path in map(self._beside, COMPANIONS):
             if path.exists():
                 self.files.rewrite(path)
@@ -216,7 +219,7 @@ class SqliteStorage(FileStorage):
         return Contents(identity=identity, saves=saves, state=state)
 
     def _read_snapshot(self, database: sqlite3.Connection, until: int) -> Snapshot:
-        """Return the state after the links before *until*, by replaying from the checkpoint."""
+        """Load the checkpoint, and replay the later links whose numbers are below *until*."""
         *facts, text, checksum = _only_row(
             database,
             "SELECT instance, sessions_max, blocks_from, blocks_until, CAST(text AS BLOB), "
@@ -235,7 +238,8 @@ class SqliteStorage(FileStorage):
         for number, written in enumerate(texts, since):
             decided = DecidedLink(number=number, link=decode_link(written))
             self._checkpoint.follow(decided.link, len(written))
-            # Use the limit on client sessions that was in force when the link was first applied.
+            # Replay with the saved limit on client sessions, not the currently configured one. The
+            # saved limit was in force when this link was first applied.
             snapshot = replay(snapshot, [decided], machine=self.machine, sessions_max=sessions_max)
         return snapshot
 
@@ -285,7 +289,8 @@ class SqliteStorage(FileStorage):
         try:
             self.files.sync_directory(self.path.parent)
         except OSError:
-            # Remove the file: its rename is not durable, so a power cut could still undo it.
+            # The rename is not durable, so the file could vanish in a power cut. Remove the file,
+            # so that a later run does not rely on it.
             self.files.remove(self.path)
             raise
 
@@ -297,8 +302,8 @@ class SqliteStorage(FileStorage):
         with database:  # This commits at the end, or rolls back after an exception.
             for link, size in self._links.put(database, save):
                 self._checkpoint.follow(link, size)
-            # Find out whether the saved links explain all changes to the state. They do not if the
-            # state machine's version has changed, because that may change any entry.
+            # Find out whether replaying the saved links would reproduce the new state. It would not
+            # if the state machine's version has changed, because an upgrade may change any key.
             are_links_known = (
                 before is not None
                 and only_links_lead_to(save, before)
@@ -327,10 +332,10 @@ class SqliteStorage(FileStorage):
 
     def _checksums_with_votes(self) -> bytes:
         """
-        Return the checksums of the row in ``life`` and of the accepted link's row.
+        Return the checksums of two rows: the one in ``life``, and the one with the accepted value.
 
-        They are included in the checksum of the votes. So an outdated version of either row is
-        detected, even though its own checksum is valid.
+        The checksum of the row in ``votes`` covers these two checksums. So an outdated version of
+        either row is detected, even though its own checksum is valid.
         """
         accepted = self._links.accepted
         return self._life_checksum + (b"" if accepted is None else accepted.checksum)
@@ -367,8 +372,9 @@ class SqliteStorage(FileStorage):
         snapshot = state.snapshot
         entries = entries_of(self.machine, snapshot.value)
         blocks_from, links = None, self._checkpoint.links
-        # Comparing only the keys that the links name is enough if the last checkpoint stored its
-        # keys in blocks too.
+        # Decide whether the changed keys can be found by looking only at the keys in the commands
+        # since the last checkpoint. That requires, among other things, that the last checkpoint
+        # stored its keys in the table ``blocks``.
         are_named = are_links_known and self._has_entries and not self._checkpoint.is_outdated
         self._checkpoint.begin_next()
         if entries is not None:
@@ -380,8 +386,8 @@ class SqliteStorage(FileStorage):
             yield from self._blocks.bring_to(database, entries, named)
             blocks_from = self._blocks.since
             snapshot = replace(snapshot, value=None)
-        # The state had keys before, and has none now. That happens to the state machine "register"
-        # when only its one keyless value is left.
+        # The state is no longer a map of keys, so delete the stored keys. This happens with the
+        # "register" state machine, whose state is a plain value while it has no named keys.
         elif self._blocks.entries:
             yield from self._blocks.bring_to(database, Map(), None)
         self._has_entries = entries is not None
@@ -398,23 +404,25 @@ class SqliteStorage(FileStorage):
         database.execute("PRAGMA journal_mode = WAL")
         database.execute("PRAGMA synchronous = FULL")
         database.execute("PRAGMA fullfsync = ON")  # For macOS, where fsync alone is not enough.
-        # This connection itself moves the write-ahead log into the database. A second connection
-        # could do so in the background, but SQLite 3.7.0 to 3.51.2 can then corrupt the database:
-        # sqlite.org/wal.html#walresetbug. The threshold differs between servers, so that they do
-        # not all stall at the same time.
+
+        # Let this connection move the write-ahead log into the database whenever the log reaches
+        # *pages* pages. That number differs between servers, so that they do not all stall at the
+        # same time. A second connection could do the work in the background, but SQLite 3.7.0 to
+        # 3.51.2 can then corrupt the database: sqlite.org/wal.html#walresetbug.
         pages = LOG_PAGES + crc32(self.uid.encode()) % (LOG_PAGES // 4)
         database.execute(f"PRAGMA wal_autocheckpoint = {pages}")
         # Avoid extra writes. By default, some builds of SQLite, such as Debian's, overwrite all
         # deleted rows with zeros.
         database.execute("PRAGMA secure_delete = FAST")
         database.execute(f"PRAGMA journal_size_limit = {LOG_BYTES_MAX}")
-        database.execute("SELECT format FROM identity").fetchall()  # The first read opens the log.
+        # Read something now, because SQLite opens its -wal file only at the first read.
+        database.execute("SELECT format FROM identity").fetchall()
 
     @override
     def _close_file(self) -> None:
         database, self._database = self._database, None
         if database is not None:
-            # Whatever was committed is on disk, even if closing fails.
+            # Ignore errors from closing: whatever was committed is already on disk.
             with suppress(sqlite3.Error):
                 database.close()
 

@@ -54,7 +54,8 @@ class ServerCertificate:
         """Identifies the version of the files that was last read."""
         self._context, self.ends = _load(files)
         """
-        OpenSSL's context for the newest usable certificate, and when that certificate expires.
+        ``_context`` is the OpenSSL context with the newest usable certificate. ``ends`` is the time
+        at which that certificate expires.
         """
         self.trouble = ""
         """Why the newest files are not in use; empty if they are."""

@@ -47,14 +47,18 @@ class TlsConnections(TLSMemoryBIOFactory):
 
     @override
     def buildProtocol(self, addr: IAddress | None) -> Any:
-        """Return a connection; None, which closes it, if the port refuses it."""
+        """Return a new TLS connection, or None if the wrapped port refuses the client."""
         port: Any = self.wrappedFactory
         inner = port.buildProtocol(addr)
         return None if inner is None else _Connection(self, inner)
 
 
 class _Connection(BufferingTLSTransport):
-    """A TLS connection that sends an error to a client without TLS, and ends slow handshakes."""
+    """
+    A TLS connection that aborts a handshake that takes too long.
+
+    If the client does not speak TLS, it gets an unencrypted error and is disconnected.
+    """
 
     _speaks_tls: bool | None = None
     """Whether the client uses TLS; None before its first byte."""

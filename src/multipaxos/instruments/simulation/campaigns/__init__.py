@@ -1,1 +1,6 @@
-"""Campaigns of many simulated runs: drawing them, running them in parallel, shrinking failures."""
+"""
+Campaigns: large batches of simulated runs.
+
+This package generates the runs at random, executes them in parallel, and reduces a failing run to a
+smaller one that still fails.
+"""

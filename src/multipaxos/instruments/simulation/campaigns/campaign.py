@@ -1,11 +1,12 @@
 """
-A campaign: many seeded runs across all fault levels and many combinations of strategies.
-
-A campaign plays the same runs and gives the same totals with any number of processes. Each run
-depends only on the campaign's seed, the run's number, and the results of earlier generations.
+A campaign: many seeded simulation runs, at all fault levels and with various protocol features.
 
 A *strategy* is a mixin that adds one feature to the servers' protocol. The *master* is the elected
 leader. The *chain* is the cluster's replicated log, and a *link* is one numbered entry of it.
+
+A campaign plays the same runs and gives the same totals with any number of processes. Runs are
+played in batches, called *generations*. Each run depends only on the campaign's seed, the run's
+number, and the results of earlier generations.
 """
 
 import traceback
@@ -40,15 +41,18 @@ SEEDS = 1_000_000_000
 
 RATES = (0.1, 0.2, 1.0, 4.0)
 """
-The request rates to draw from, per second.
+The choices for a run's request rate, in requests per second.
 
-At the two lowest the cluster is mostly idle, so a link that a crashed proposer left unfinished is
-completed only when another server times out and takes it over. The third rate is the default. At
-the fourth, servers compete for links.
+At the two lowest rates, the cluster is mostly idle. If a server then crashes while proposing a log
+entry, the entry stays unfinished until another server times out and takes it over. The third rate
+is the default. At the fourth rate, servers compete for the same log entry.
 """
 
 VARIED = 0.75
-"""The share of runs that are *varied*: they get unusual conditions, see ``nemesis.swarm``."""
+"""
+The fraction of runs that are *varied*. A varied run gets random settings and unusual conditions,
+such as tight limits; see ``nemesis.swarm``.
+"""
 
 PACES = ((30.0, 0.3), (20.0, 1.0), (12.0, 4.0), (5.0, 15.0), (2.0, 50.0))
 """The choices for a varied run's length in seconds and its requests per second."""
@@ -60,11 +64,14 @@ The factor by which a varied run is shortened if it has no faults, since it soon
 
 FOCUSED = 0.85
 """
-The share of runs drawn without faults that are given a *focus* instead. A focus aims faults at one
-part of the protocol; see ``nemesis.focus``.
+The probability that a run which would have no faults is given a *focus*. A focus is a set of faults
+aimed at one part of the protocol; see ``nemesis.focus``.
 """
 DECIDED_BY_FOCUS = ("focus", "variety", "seconds")
-"""The fields of a run's plan that a focus sets. If the user has set one, no run gets a focus."""
+"""
+The fields of a run's plan that are determined by a *focus* (faults aimed at one part of the
+protocol). If the user has set any of these fields, the campaign gives no run a focus.
+"""
 
 SERVICE = 0.45
 """
@@ -73,8 +80,8 @@ server and proxy code, instead of simple clients calling the protocol directly.
 """
 DECIDED_BY_SERVICE = (*DECIDED_BY_FOCUS, "clients", "spares", "inherited", "extra", "bug")
 """
-The fields of a run's plan that rule out Redis clients if the user has set one of them. Runs with
-Redis clients take ten times as long as others.
+Names of fields of a run's plan. If the user has set any of these fields, the campaign adds Redis
+clients to no run. (Runs with Redis clients take ten times as long as others.)
 """
 
 STATES = ("register", "dictionary", "dictionary", "dictionary")
@@ -85,8 +92,8 @@ already cover the register, which holds a single value.
 
 CROWDS: Final[tuple[tuple[int | None, int], ...]] = ((None, 3), (None, 8), (1, 3), (2, 6), (3, 12))
 """
-The choices for how many clients' sessions the servers remember (None: all), and how many clients
-there are.
+The choices for a run's clients. Each is a pair: the number of client sessions that the servers
+remember (None means all), and the number of clients.
 """
 
 STORAGES = (*["simulated"] * 6, "log", "json")
@@ -107,27 +114,30 @@ The share of runs in which a simulated operator follows the manual's procedures 
 of the fault level "none" never do.
 """
 DECIDED_BY_OPERATIONS = ("focus", "seconds", "spares", "storage")
-"""The fields of a run's plan that rule out a runbook operator if the user has set one of them."""
+"""
+Names of fields of a run's plan. If the user has set any of these fields, the campaign does not add
+a simulated administrator (an *operator*) who follows the manual's procedures.
+"""
 OPERATIONS_SECONDS = 40.0
 FOUNDERS = (1, 1, 1, 2, 3, 3)
 """
-The choices for the initial size of a cluster that has an operator. Small sizes are favoured, so
-that the original members soon become a minority as the cluster grows.
+The choices for the initial size of a cluster to which a simulated administrator will add servers.
+Small sizes are favoured, so that the original members soon become a minority as the cluster grows.
 """
 MACHINES_OF_OPERATOR = 5
 
 INHERITED = 0.1
-"""The share of varied runs that begin with a chain that an older release created."""
+"""The probability that a run with random settings starts from a log created by an older release."""
 
 FREE = ("variety", "seconds", "sessions", "clients", "state", "storage", "spares", "inherited")
-"""The fields of a plan that a varied run draws, unless the user has set them."""
+"""The fields of a run's plan that may be given random values, unless the user has set them."""
 
 _USUAL = RunPlan(seed=0)
 
 DEMANDING_RUNS_MIN = 500
 """
-The number of runs from which a campaign must see every event in ``Sometimes``, or else fail. A
-shorter campaign may miss some by chance.
+A campaign with at least this many runs fails unless it sees every event in ``Sometimes``. Shorter
+campaigns are exempt, because they may miss some events by chance.
 """
 
 
@@ -140,7 +150,7 @@ class Combination:
     without: tuple[str, ...] = ()
 
     def has(self, *strategies: str) -> bool:
-        """Tell whether its servers elect a master and have all these *strategies*."""
+        """Tell whether this combination has a master (a leader) and all the given *strategies*."""
         return self.master and not {*strategies} & {*self.without}
 
     @property
@@ -172,9 +182,10 @@ class CampaignPlan:
     """
     Everything that determines a campaign, such as the number of *runs* and their *seed*.
 
-    Each run copies the plan *pattern*, and varies the fault level, the combination of strategies
-    and the request rate. Most runs also vary the fields in FREE that the user has not set. A field
-    counts as set if its value in *pattern* is not the default, or if *settled* lists it.
+    *pattern* is the template for each run's plan. The fault level, the combination of strategies
+    and the request rate differ from run to run. Most runs also get random values for the fields in
+    FREE, except for those that the user has set. A field counts as set if its value in *pattern* is
+    not the default, or if *settled* lists it.
     """
 
     seed: int
@@ -188,7 +199,11 @@ class CampaignPlan:
     """Whether some runs may have Redis clients, which exercise the real server and proxy code."""
 
     def run(self, number: int, search: Search | None = None) -> "CampaignRun":
-        """Return run *number*, counting from zero; *search* may steer it."""
+        """
+        Return the run with the given *number*, counting from zero.
+
+        If *search* is given, it may make the run imitate an earlier one that hit a rare situation.
+        """
         source = RandomSource(f"{self.seed}/campaign/{number}")
         rest, place = divmod(number, len(self.levels))
         rest, which = divmod(rest, len(self.combinations))
@@ -224,7 +239,11 @@ class CampaignPlan:
         return is_free and plan.faults != "none" and source.happens("operations", OPERATIONS)
 
     def _operate(self, plan: RunPlan, source: RandomSource) -> RunPlan:
-        """Return *plan* with an operator, and fill in the fields that the user left open."""
+        """
+        Return *plan* with a simulated administrator (an *operator*) added.
+
+        Also choose suitable servers, storage and duration, unless the user has set them.
+        """
         servers = source.choice("founders", FOUNDERS) if self._is_free("servers") else plan.servers
         drawn: dict[str, Any] = {
             "servers": servers,
@@ -248,7 +267,12 @@ class CampaignPlan:
         return self.adds_redis_clients and has_all and source.happens("service", SERVICE)
 
     def _serve(self, plan: RunPlan) -> RunPlan:
-        """Return *plan* with Redis clients. Its fault level "none" becomes "rough", if allowed."""
+        """
+        Return *plan* with Redis clients added.
+
+        If the plan has no faults, raise its fault level to "rough", provided that the campaign
+        includes that level.
+        """
         is_idle = plan.faults == "none" and "rough" in self.levels
         faults = "rough" if is_idle else plan.faults
         return replace(self._completed(plan), faults=faults, focus="service", founded=True)
@@ -282,7 +306,11 @@ class CampaignPlan:
         return replace(plan, **free)
 
     def _focus(self, plan: RunPlan, source: RandomSource) -> RunPlan:
-        """Give a faultless *plan* a focus and faults, if the user's options allow that."""
+        """
+        Return *plan* with a *focus* added: faults that are aimed at one part of the protocol.
+
+        Return *plan* unchanged if it already has faults, or if the user's options forbid a focus.
+        """
         hard = [level for level in self.levels if level in HARD_LEVELS]
         if not hard or plan.faults in hard or not all(map(self._is_free, DECIDED_BY_FOCUS)):
             return plan
@@ -299,10 +327,11 @@ class CampaignPlan:
 
     def generations(self, search: Search, first: int = 0) -> Iterator[Iterator["CampaignRun"]]:
         """
-        Yield the runs from number *first* on, led by *search*, generation by generation.
+        Yield the runs one generation at a time, starting with run number *first*.
 
-        A *generation* is a group of runs that may be played in parallel. Report all runs of a
-        generation to *search* before requesting the next generation.
+        A *generation* is a group of runs that may be played in parallel. *search* makes some runs
+        imitate those of earlier generations. So report the results of a whole generation to
+        *search* before requesting the next generation.
         """
         while first < self.runs:
             end = min(generation_of(first).stop, self.runs)
@@ -320,7 +349,8 @@ class CampaignPlan:
             Sometimes.LEASE_LOSS: any(c.has(*MASTER_ONLY) for c in stacks),
             Sometimes.LOCAL_READ: any(c.has(*MASTER_ONLY) for c in stacks),
             Sometimes.FORWARDED: any(c.has("forwarding", "master") for c in stacks),
-            # A custom state machine may have no conditional commands.
+            # Demand a failed conditional command only from the built-in state machines, because a
+            # custom one may have no conditional commands.
             Sometimes.FAILED_CONDITION: self.pattern.state in MACHINES,
         }
         return tuple(each for each in Sometimes if stacks and possible.get(each, True))
@@ -335,7 +365,7 @@ cluster tolerates no failure and rarely refuses a proposal.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CampaignRun:
-    """One run of a campaign: its *number*, the name of its *combination*, its *plan*."""
+    """One run of a campaign. *combination* is the label under which its results are totalled."""
 
     number: int
     combination: str
@@ -380,8 +410,9 @@ def play(
     """
     Play *run* and report on it. Campaign workers call this.
 
-    *disks_of* takes a plan and returns a factory for the servers' disks. *messengers* creates the
-    servers' real message encoders and address books, if the run has an operator.
+    *disks_of* takes a plan and returns a factory for the servers' disks. *messengers* is a factory
+    for the servers' real message encoders and address books. It is used only in runs that have a
+    simulated administrator.
     """
     counting = Counting()
     random_run = RandomRun(

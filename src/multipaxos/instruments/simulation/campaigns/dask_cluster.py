@@ -1,7 +1,8 @@
 """
 Runs a campaign (many simulated runs) on a Dask cluster, to use more than one machine.
 
-Dask comes with the extra ``multipaxos[campaign]`` and is imported here only, when it is asked for.
+Dask is an optional dependency, installed with ``multipaxos[campaign]``. Only this module imports
+it, and only when a campaign is to run on Dask.
 """
 
 import importlib

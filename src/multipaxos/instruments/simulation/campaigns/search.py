@@ -1,9 +1,9 @@
 """
 Steers a campaign (many simulated runs) toward runs like those that reached a rare situation.
 
-Half of the runs are drawn blindly. The others imitate an earlier run that reached one of the rarest
-situations: they keep most of its traits, such as servers, limits and aimed faults, but get new
-requests, faults and delays.
+Half of the runs are purely random. Each of the others imitates an earlier run that reached one of
+the rarest situations. It copies most of that run's settings (its *traits*), such as the number of
+servers, the limits and the kinds of faults. The individual requests, faults and delays are new.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,7 +17,7 @@ from multipaxos.instruments.simulation.situations import Situation
 SHARE = 0.5
 """The share of runs that imitate an earlier one."""
 CHANGED = 0.15
-"""The probability that a trait is drawn afresh instead of copied."""
+"""The probability that a run picks a setting at random, rather than from the run it imitates."""
 EXAMPLES_MAX = 12
 """The number of example runs kept per situation. A situation with this many is not rare."""
 MESSAGES_MAX = 1_000

@@ -41,8 +41,8 @@ class Shrinking:
             before = self.plan
             self._take_shorter_runs()
             if self.plan.has_redis_clients:
-                # Remove requests early, because they take most of an attempt's time. Remove faults
-                # before that, because more requests can then be left out.
+                # With Redis clients, requests take most of a run's time, so remove requests before
+                # trying the steps below. Removing faults first allows more requests to be removed.
                 self._leave_out_faults()
                 self._leave_out_requests()
             self._take_fewer_servers()
@@ -80,7 +80,12 @@ class Shrinking:
             pass
 
     def _leave_out_parts(self) -> None:
-        """Try to switch off each part of the fault plan, skip the bootstrap, and use one client."""
+        """
+        Try to simplify the run in three ways.
+
+        Switch off each kind of fault (such as message loss), start from a cluster that is already
+        set up, and use only one client.
+        """
         for part in PARTS:
             if part not in self.plan.switched_off:
                 off = (*self.plan.switched_off, part)

@@ -81,7 +81,7 @@ class Workers(Generic[Task, Report]):
         self._at.pop(connection, None)
         for task in waiting:
             self._at[connection] = task
-            # A dead worker is detected when its answer is read.
+            # Ignore a failure to send: if the worker is dead, reading its answer will detect that.
             with suppress(BrokenPipeError, ConnectionResetError):
                 connection.send(task)
             return
@@ -99,7 +99,7 @@ class Workers(Generic[Task, Report]):
 
 @contextmanager
 def _interrupts_blocked() -> Iterator[None]:
-    """Block Ctrl+C. New workers inherit the block, so it cannot interrupt their startup."""
+    """Block SIGINT. New workers inherit the signal mask, so Ctrl+C cannot disturb their startup."""
     if not hasattr(signal, "pthread_sigmask"):  # Windows
         yield
         return
@@ -113,8 +113,9 @@ def _interrupts_blocked() -> Iterator[None]:
 
 
 def _serve(work: Callable[[Task], Report], connection: Connection) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # For systems that cannot block it.
-    # A closed connection means that the parent is gone.
+    # Ignore Ctrl+C. This matters on systems where the parent could not block the signal.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    # A closed connection means that the parent is gone, so exit quietly.
     with suppress(EOFError, BrokenPipeError, ConnectionResetError):
         while True:
             connection.send(work(connection.recv()))

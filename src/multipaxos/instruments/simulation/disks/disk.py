@@ -24,7 +24,7 @@ from multipaxos.runtime.ports import StorageError
 
 
 class PowerCut(BaseException):
-    """Kills a server's process immediately; only the cluster catches it."""
+    """Raised to kill a simulated server immediately. Only the simulator itself catches it."""
 
 
 class Cut(Enum):
@@ -36,7 +36,7 @@ class Cut(Enum):
 
 
 SECTORS = 4
-"""Sectors per record."""
+"""The number of disk sectors that one save writes."""
 
 RECENT_SAVES = 5
 """How many of its latest states a disk keeps, so that a fault can roll it back to one."""
@@ -51,23 +51,23 @@ class Copy(NamedTuple):
 
 @dataclass(slots=True)
 class Rollback:
-    """Tracks an old copy of a disk that was put back."""
+    """Tracks what happens after a server's disk has been replaced with an old copy of itself."""
 
     birth: str
-    """The random id of the server's life when the copy was made."""
+    """The random id that the server had when the copy was made. It changes with a new identity."""
     has_run: bool = False
-    """Whether the server has run on the copy without noticing that it has forgotten votes."""
+    """Whether the server has run on the old copy, unaware that its latest Paxos votes are lost."""
     is_caught: bool = False
-    """Whether the server has noticed the old copy, and begun a new life."""
+    """Whether the server has noticed that its disk is an old copy, and taken a new identity."""
 
 
 class SimulatedDisk:
     """
     A server's durable storage and its faults.
 
-    It models a file with one record per save. *platter* is the newest record that is durable, and
-    *cache* one that is written but not synced. A record with missing sectors is torn, and is
-    ignored when the state is loaded.
+    It models a file with one record per save. The attribute *platter* holds the newest durable
+    record. The attribute *cache* holds a record that is written but not yet synced. A record with
+    missing sectors is torn, and is ignored when the state is loaded.
     """
 
     def __init__(self, state: DurableState | None = None) -> None:
@@ -77,15 +77,16 @@ class SimulatedDisk:
         self.cache: DurableState | None = None
         self.history: list[DecidedLink] = []
         self.life = 0
-        """
-        The number of the server's life: how often it has lost its disk or taken a new identity.
-        """
+        """The number of times that the server has lost its disk or taken a new identity."""
         self.rollback: Rollback | None = None
         """The record of the rollback, if the disk was replaced by an old copy."""
         self.recent: deque[Copy] = deque(maxlen=RECENT_SAVES)
         self.saves = 0
         self.save_seconds = 0.0
-        """How long a save takes. Only a save in a background thread advances the virtual time."""
+        """
+        How long a save takes. That time passes on the simulated clock only if the server saves in a
+        background thread.
+        """
         self.busy_seconds = 0.0
         """The total time spent in saves. The server uses it to measure the speed of its disk."""
         self.full = False
@@ -99,10 +100,14 @@ class SimulatedDisk:
         self.stall: Callable[[], None] | None = None
         """Called before the next save, to pause the process there."""
         self.in_flight: Outbox | None = None
-        """The outbox of the save in progress, if it is known."""
+        """
+        The outbox of the save in progress, or None if unknown. An outbox holds the data to save and
+        the messages to send afterwards.
+        """
         self.survived: Outbox | None = None
         """
-        The outbox of an interrupted save that reached the disk anyway, and was loaded at a restart.
+        The outbox (data to save and messages to send) of a save that was interrupted, but whose
+        data reached the disk anyway and was loaded at a restart.
         """
         self._dying = False
         self._holder: object | None = None
@@ -110,7 +115,7 @@ class SimulatedDisk:
 
     @property
     def file_saves(self) -> int:
-        """The number of saves to the present file. *saves* also counts those to lost files."""
+        """The number of saves in the current file's history. A wipe resets it, unlike *saves*."""
         return self.recent[-1].saves if self.recent else 0
 
     @property
@@ -179,25 +184,25 @@ class SimulatedDisk:
         if self.full:
             self.in_flight = None
         elif fails and self.in_flight is None:
-            # Fail without writing anything, because this save's outbox is unknown. If its state
-            # turned up after a restart, the invariant checkers would need that outbox to explain
-            # it.
+            # Fail without writing anything. Otherwise the written state could turn up after a
+            # restart. The invariant checkers could not account for that state, because there is no
+            # record (*in_flight*) of the event that produced it.
             raise StorageError("the disk reports an error: mend it and start the server again")
         self._write(save, dies=cut is Cut.IN_SAVE, fails=fails)
         self._dying = cut is Cut.AFTER_SAVE
 
     def die_if_due(self) -> None:
-        """Raise PowerCut if a fault was to kill the process right after its last save."""
+        """Raise PowerCut if a crash was scheduled for right after the save that just finished."""
         if self._dying:
             self._dying = False
             raise PowerCut
 
     def lose_power(self, amount: float) -> str:
         """
-        Simulate a power failure, which the share *amount* of the unsynced data survives.
+        Simulate a power failure. *amount* is the fraction of the unsynced data that survives.
 
-        The process must be dead already. Return what was lost, in words: "lost writes", "torn
-        write", or an empty string.
+        The process must be dead already. Return a description of the damage: "lost writes", "torn
+        write", or an empty string if there is none.
         """
         sectors = int(amount * (SECTORS + 1))
         if self.cache is None or sectors >= SECTORS:
@@ -262,7 +267,7 @@ class SimulatedStorage:
         """Do nothing: no other program uses this disk."""
 
     def history(self, count: int) -> list[DecidedLink]:
-        """Return the newest *count* decided links, the oldest of them first."""
+        """Return the last *count* decided entries of the replicated log, oldest first."""
         return self._disk.history[-count:] if count else []
 
     def close(self) -> None:

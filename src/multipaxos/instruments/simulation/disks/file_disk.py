@@ -29,15 +29,21 @@ If the save has fewer operations than the number drawn, the fault does not happe
 
 class FileDisk(SimulatedDisk):
     """
-    A disk on which a real storage keeps its files.
+    A simulated disk on which the real storage code keeps its files.
 
-    After each save, it loads a copy of what is durable and checks that this gives the saved state.
+    After each save, the disk copies the files as a power cut would leave them. It then checks that
+    loading this copy gives the saved state.
     """
 
     def __init__(
         self, uid: PeerID, make_storage: StorageFactory, steps: Sequence[int] = STEPS_OF_A_SAVE
     ) -> None:
-        """Keep the state of *uid*. A fault hits one of the file operations numbered in *steps*."""
+        """
+        Create an empty disk for server *uid*.
+
+        A save consists of several file operations, numbered from 1. *steps* lists the numbers of
+        those at which an injected fault may strike.
+        """
         super().__init__()
         self.files = SimulatedFileSystem()
         self._uid = uid

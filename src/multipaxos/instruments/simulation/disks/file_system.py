@@ -2,9 +2,9 @@
 An in-memory file system that loses unsynced data when the power fails.
 
 It stands in for :mod:`multipaxos.runtime.storage.file_system`, so that real storage code runs on
-it. It is stricter than most file systems: syncing a file does not make its name durable, and a
-power cut may keep only the first few name changes. As on Linux, the sync after a failed one reports
-success without writing the lost data.
+it. It is stricter than most file systems. Syncing a file does not make its directory entry durable,
+and a power cut may keep the earlier unsynced changes to directory entries but lose the later ones.
+As on Linux, if a sync fails, the next sync reports success without writing the lost data.
 """
 
 import errno
@@ -18,7 +18,10 @@ from random import Random
 from typing_extensions import override
 
 SECTOR_BYTES = 32
-"""The unit in which writes are torn. It is tiny, so that even a short record has several."""
+"""
+The size of a sector, which a power cut keeps or loses as a whole. It is tiny, so that even a short
+write spans several sectors and can be left half done.
+"""
 
 
 class _Content:
@@ -48,7 +51,11 @@ class _Content:
             self.durable = self.text
 
     def tear(self, amount: float) -> str:
-        """Keep the fraction *amount* of an unsynced file; return a description of the loss."""
+        """
+        Simulate a power cut, and return a description of the loss (empty if there is none).
+
+        If the file has unsynced changes, it is truncated. *amount* is the fraction that remains.
+        """
         self.is_given_up = False
         if self.text == self.durable:
             return ""
@@ -63,9 +70,10 @@ class _LogContent(_Content):
     @override
     def tear(self, amount: float) -> str:
         """
-        Keep a random subset of the unsynced sectors, and a random part of the file's growth.
+        Simulate a power cut: keep only a random subset of the unsynced sectors.
 
-        Here *amount* serves only as the random seed.
+        If the file has grown since the last sync, it may also be truncated, but not below its
+        synced size. *amount* serves only as the random seed.
         """
         self.is_given_up = False
         if self.text == self.durable:
@@ -97,14 +105,17 @@ class SimulatedFileSystem:
         self._durable_names: dict[Path, _Content] = {}
         """The files by name, as they would be after a power cut."""
         self._changes: list[tuple[Path, _Content | None]] = []
-        """The changes of names that are not durable yet, oldest first; None is a removal."""
+        """
+        The unsynced changes to directory entries, oldest first. Each is a path and the file that is
+        now at that path, or None if the path was removed.
+        """
         self._held: set[Path] = set()
 
     def prepare(self, directory: Path) -> None:
         """Do nothing: directories are only names here, and have no owner."""
 
     def lock(self, path: Path) -> "SimulatedFile":
-        """Lock *path*. The lock file is never synced, so older contents may reappear."""
+        """Lock the file at *path*. It is never synced, so a power cut may damage its content."""
         assert path not in self._held, "the disk gives out one hold at a time"
         self._held.add(path)
         content = self._names.get(path)
@@ -121,7 +132,11 @@ class SimulatedFileSystem:
         return path
 
     def stamp(self, path: Path) -> None:
-        """Return None instead of the file's fingerprint: no other program changes it."""
+        """
+        Return None, where a real file system returns the file's inode, size and mtime.
+
+        Those values serve to detect changes by other programs, which never happen here.
+        """
 
     def read(self, path: Path) -> bytes:
         """Return the content of the file at *path*."""
@@ -164,9 +179,9 @@ class SimulatedFileSystem:
 
     def sync_directory(self, directory: Path) -> None:
         """
-        Make the pending name changes in *directory* durable.
+        Make the creations, renames and removals of files in *directory* durable.
 
-        If the sync fails, a later sync does not make up for it.
+        If this sync fails, a later sync will not make those changes durable either.
         """
         try:
             self._step()
@@ -183,7 +198,12 @@ class SimulatedFileSystem:
         self._held.clear()
 
     def lose_power(self, amount: float) -> str:
-        """Keep the share *amount* of the unsynced data; return a description of the loss."""
+        """
+        Simulate a power cut, and return a description of the loss (empty if there is none).
+
+        *amount*, from 0 to 1, is the fraction of the unsynced directory changes that survives. It
+        also determines what survives of each file's unsynced data.
+        """
         kept = int(amount * (len(self._changes) + 1))
         lost = "lost writes" if kept < len(self._changes) else ""
         for path, content in self._changes[:kept]:

@@ -1,8 +1,8 @@
 """
 The probabilities of a run's faults, drawn from its seed and printed before it starts.
 
-Each run gets a random subset of the fault kinds, each with its own probability. Many runs with
-different faults find more than one run with all of them.
+Each run gets a random subset of the fault kinds, each with its own probability. Varying the kinds
+from run to run finds more bugs than putting all kinds into one run.
 """
 
 from collections.abc import Mapping
@@ -25,7 +25,7 @@ PARTS = (
     *("loss", "duplication", "detour", "delay", "clocks", "gone"),
     *("replays", "hand-overs", "stale-votes", "lost-replies"),
 )
-"""The parts of a plan that can be switched off, besides individual faults."""
+"""The names of the features of a fault plan that ``FaultPlan.without`` can switch off."""
 
 
 class FaultKind(StrEnum):
@@ -47,7 +47,7 @@ class FaultKind(StrEnum):
 
 
 class Gone(StrEnum):
-    """The ways in which a minority of the servers can stay unavailable when faults end."""
+    """The ways in which a minority of the servers can stay unavailable after all other faults."""
 
     NOBODY = "nobody"
     DEAD = "dead"
@@ -55,7 +55,7 @@ class Gone(StrEnum):
     MUTE = "mute"
     DEAF = "deaf"
     HALF_CUT = "half cut off"
-    """Each direction of each connection to the other servers is cut or not, at random."""
+    """The minority's connections to the majority are cut at random, each direction separately."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,7 +71,7 @@ class FaultPlan:
     clock_error: float = 0.0
     """The largest drift of a clock, as a share of the drift that the servers' settings tolerate."""
     gone: Gone = Gone.NOBODY
-    """Whether and how a minority stays away when the faults end."""
+    """Whether and how a minority of the servers stays unavailable after all other faults end."""
     replay_seconds: float = 0.0
     """The interval in seconds at which recorded old messages are sent again; 0 for never."""
     hand_overs: int = 0
@@ -82,7 +82,7 @@ class FaultPlan:
     then cut off from the others.
     """
     lost_replies: float = 0.0
-    """The share of the servers' replies to proxies that are hit by a fault on their way."""
+    """The probability that a fault strikes while a server's reply is on its way to a proxy."""
 
     def without(self, *parts: str) -> "FaultPlan":
         """Return a copy with some of :data:`PARTS` switched off."""

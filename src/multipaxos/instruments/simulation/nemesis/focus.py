@@ -1,10 +1,10 @@
 """
-A *focus* makes a short run keep one part of the protocol busy, and aims the faults at it.
+A *focus* makes a short run keep one part of the protocol busy, and aims the faults at that part.
 
-Swarm testing draws each condition independently. So a snapshot that is sent in parts, a server that
-needs it and a fault during the transfer seldom meet in one run. A focus draws them together. It
-lists the messages, triggers and limits that matter to its part, and adds no check of its own.
-(Swarm testing is in ``swarm``.)
+Swarm testing (see the module ``swarm``) draws each condition of a run independently, so conditions
+seldom coincide. For example, few runs have a snapshot that is sent in pieces, a server that needs
+the snapshot, and a fault during the transfer. A focus draws such conditions together. It lists the
+messages, triggers and limits that matter to its part of the protocol, and adds no check of its own.
 
 A *trigger* is a protocol event, such as the sending of a Prepare, that can set off a fault. A
 *strategy* is a mixin that adds one feature to the servers' protocol.
@@ -37,21 +37,24 @@ class Focus:
     """Overrides for size limits of all servers, by the name of the limit's class attribute."""
     strategies: tuple[str, ...] = ()
     """
-    The strategies that implement the part in focus. All servers have them, except that one server
-    may lack one.
+    The names of the strategies (server mixins) that implement the part of the protocol under test.
+    Normally every server has them all. In some runs, one server lacks one of them.
     """
     rivals: tuple[str, ...] = ()
-    """Other strategies that would do the same work. Most servers lack them."""
+    """
+    The names of server mixins that would take work away from the part of the protocol under test.
+    Most servers therefore run without these mixins.
+    """
     entries: int = 0
     """The number of extra keys in the replicated dictionary. Every write changes all of them."""
     messages: tuple[type, ...]
     """The kinds of message that may be lost, duplicated or delayed."""
     delay_seconds: float
-    """The longest extra delay of those messages."""
+    """The longest extra delay, in seconds, for the kinds of message listed in *messages*."""
     distances: tuple[float, ...] = (0.0,)
     """The choices for the time that a message takes between servers, in seconds."""
     aimed: float = 1.0
-    """The probability that any given one of the *triggers* gets a fault."""
+    """The probability, for each event in *triggers*, that a run aims a fault at that event."""
     hits: float = 0.7
     """
     The probability that a triggered fault strikes the server that caused the trigger. Otherwise it
@@ -59,28 +62,31 @@ class Focus:
     """
     is_complete: bool = False
     """
-    Whether all servers have all strategies and majority quorums, which the optimized code path
-    ("express") requires.
+    Whether every server has all the optional protocol features and uses majority quorums. The
+    servers' optimized code path ("express") runs only under these two conditions.
     """
     weight: int = 1
-    """How often a campaign draws this focus, relative to the others."""
+    """How often this focus is picked for a batch of random runs, relative to the other focuses."""
     flushes: bool = False
     """Whether many writes are FLUSHDB."""
     stale_votes: float = 0.0
-    """The share of Accept messages that reach only a minority; see ``stale_votes``."""
+    """
+    The fraction of Paxos Accept messages that reach only a minority of the servers. See the module
+    ``nemesis.stale_votes``.
+    """
     applying_seconds: float = 0.0
     """The longest time that a server takes to apply one entry of the replicated log."""
     ends: tuple[Gone | None, ...] = (None,)
     """
-    The choices for how a minority stays unavailable after the faults end. None leaves that to the
-    run's fault plan.
+    The ways in which a minority of the servers may stay unavailable after all other faults end.
+    Each run draws one. If it draws None, the run's fault plan decides.
     """
     counts: tuple[int, ...] = (3, 5, 8)
     """The choices for n, where a fault strikes at every n-th occurrence of its trigger."""
     tempo: int = 1
     """
-    The factor by which the random faults of the run's fault level are sped up. The default, 1,
-    leaves those faults out altogether.
+    How many times faster than usual the run's ordinary random faults come and go. The default, 1,
+    is special: it switches those faults off.
     """
     has_redis_clients: bool = False
     triggers: tuple[Trigger, ...]
@@ -90,7 +96,7 @@ class Focus:
     outages: tuple[float, ...]
     """The lengths of faults to draw from, in seconds."""
     plan: Mapping[str, Any]
-    """The fields of the RunPlan with which a campaign runs this focus."""
+    """Values for fields of the RunPlan, used when this focus is picked for a batch of runs."""
 
 
 _SHORT_LEASES = {
@@ -257,22 +263,22 @@ DETOURS = (0.0, 0.3)
 JAMS = (0.0, 0.5, 0.5, 0.7)
 
 DELAYS = (0.0, 0.0, 0.005)
-"""The choices for the seconds from a trigger to its fault: none, or a round trip."""
+"""The choices for the delay from a triggering event to its fault, in seconds: 0 or a round trip."""
 
 PATIENCE = 0.02
 """
-The factor for the clients' retry interval. With the usual two seconds, one lost request would keep
-a client waiting for the whole run.
+The factor by which the clients' retry interval is multiplied. With the usual interval of two
+seconds, one lost request would keep a client waiting for the whole run.
 """
 
 ODD = 0.3
-"""The share of runs in which one server lacks one of the focus's strategies."""
+"""The fraction of runs in which one server lacks one of the mixins in ``Focus.strategies``."""
 UNRIVALLED = 0.9
-"""The share of servers that lack each of a focus's rival strategies."""
+"""The probability that a given server runs without a given mixin from ``Focus.rivals``."""
 
 
 def focused(swarm: SwarmConfig, focus: Focus, source: RandomSource) -> SwarmConfig:
-    """Return *swarm* changed to fit *focus*. Its other conditions stay as they were drawn."""
+    """Return a copy of *swarm*, a run's randomly drawn conditions, adjusted to fit *focus*."""
     return replace(
         swarm,
         limits={**swarm.limits, **focus.limits},

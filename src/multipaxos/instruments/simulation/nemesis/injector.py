@@ -29,23 +29,28 @@ from multipaxos.machines.state_machine import Command
 
 READINGS_MAX = 4
 """
-The most clock readings that a server makes until a stall strikes at one of them. A server reads its
+A limit for stalls, which are pauses of a server in the middle of an event. A stall may begin when
+the server reads its clock for the n-th time from now, and this is the largest n. A server reads its
 clock a few times in each event.
 """
 
 WAKING_READS = 6
 """
-The number of client reads that a master gets when it wakes from a pause, before any peer's message.
-If its lease has run out meanwhile, it must not answer them from its own state.
+The number of client reads that are sent to the master (the leader) as it wakes from a pause. It
+handles them before any message from another server. This tests that a master whose lease ran out
+during the pause does not answer reads from its own state.
 """
 
 DRAWS_MAX = 8
-"""The most attempts to draw a surviving majority that does not include the master."""
+"""
+The most times that the servers that stay available are drawn again, in an attempt to leave the
+master (the leader) out of them.
+"""
 
 POLL_SECONDS = 0.02
 """
-A crash may be set to strike at a server's next save. This is the shortest interval between checks
-of whether it has struck.
+The shortest interval, in seconds, between checks of whether a server has crashed yet. The checks
+are needed for a crash that is set to happen at the server's next save to disk.
 """
 
 
@@ -68,16 +73,17 @@ class Nemesis:
         """True between :meth:`stop` and :meth:`resume`."""
         self.spares_disks = self.hunts_master = False
         """
-        *spares_disks* is true while no disk may be lost, because an operator relies on the disks.
+        *spares_disks* forbids lost disks. It is set while a simulated operator relies on the disks.
 
-        *hunts_master* makes the master likely to be among the servers that stay away for good.
+        *hunts_master* makes it likely that the master (the leader) is among the servers that remain
+        unavailable after :meth:`stop`.
         """
         self._stops = 0
         self._changes: list[Command] = []
-        """The changes of the members that an operator was permitted to make."""
+        """The membership changes that a simulated operator was permitted to make."""
         self._lost_disks: set[PeerID] = set()
         self.gone: tuple[PeerID, ...] = ()
-        """The servers that stay away for good."""
+        """The servers that remain unavailable after :meth:`stop` has repaired the rest."""
         self.happened = Counter[FaultKind]()
         """The faults that took effect, by kind. A crash of a server that is down does not count."""
         self._cuts: dict[object, tuple[Pair, ...]] = {}
@@ -92,10 +98,11 @@ class Nemesis:
 
     def meet(self, uid: PeerID, aim: Aim) -> None:
         """
-        Schedule the faults that were waiting for *aim*, an event that *uid* has just caused.
+        Schedule the faults that wait for the protocol event *aim*, which server *uid* just caused.
 
-        They strike after the current event. The exception is a CRASH_IN_SAVE without a delay. It is
-        armed at once, so that it can hit the save of the current event.
+        They strike after the server has finished handling the event. The exception is a
+        CRASH_IN_SAVE without a delay. That fault is set up at once, so that the crash can hit the
+        save that the server makes for this very event.
         """
         for fault in self.faults:
             if fault.aim is aim:
@@ -107,9 +114,9 @@ class Nemesis:
 
     def stop(self, gone: Gone = Gone.NOBODY) -> None:
         """
-        Stop injecting faults, restart all servers and heal the network.
+        Stop injecting faults, restart the servers that are down, and heal the network.
 
-        *gone* says whether and how a minority of the servers stays unavailable.
+        Unless *gone* is NOBODY, a minority of the servers stays unavailable, in the way it names.
         """
         self.stopped = True
         self._stops += 1
@@ -139,10 +146,10 @@ class Nemesis:
 
     def _choose_victims(self) -> tuple[PeerID, ...]:
         """
-        Return as many servers as the cluster can do without, drawn at random.
+        Draw the servers that are to stay unavailable: as many as the cluster can do without.
 
-        They include servers that lost their disk and do not vote yet, since these already count
-        against the failures that the cluster tolerates.
+        A server that lost its disk and cannot vote yet is always among them, since it already
+        counts as one of the failures that the cluster tolerates.
         """
         cluster = self.cluster
         master = cluster.invariants.applied.model.prefixes[-1].master
@@ -160,10 +167,10 @@ class Nemesis:
 
     def permits(self, change: Command) -> bool:
         """
-        Tell whether the members with intact disks could still decide after an operator's *change*.
+        Tell whether the members with intact disks would be a quorum after a membership *change*.
 
-        The real command for changing members checks that too. A permitted change is remembered, so
-        that no later fault destroys a disk that it depends on.
+        The real command for changing members makes the same check. If the answer is yes, remember
+        the change, so that no later fault destroys a disk that this quorum needs.
         """
         is_safe = can_decide_after(self.cluster, self.cluster.enabled(), change)
         self._changes += [change] if is_safe else []
@@ -220,10 +227,10 @@ class Nemesis:
 
     def _lost_disk(self, fault: Fault, uid: PeerID) -> bool:
         """
-        Crash a server and lose its disk, if the servers with intact disks can decide without it.
+        Crash server *uid* and lose its disk, provided that the servers with intact disks suffice.
 
-        The disk may instead be replaced by an older copy of itself. That counts as a lost disk,
-        whether or not the server notices.
+        They suffice if they form a quorum without *uid*. The disk is either wiped or rolled back to
+        an older copy. A rollback counts as a lost disk, whether or not the server notices it.
         """
         cluster = self.cluster
         others = [other for other in cluster.enabled() if other != uid]
@@ -317,7 +324,7 @@ class Nemesis:
         return True
 
     def set_cut(self, cause: object, pairs: tuple[Pair, ...]) -> None:
-        """Block the wires *pairs*, replacing those that were blocked for the same *cause*."""
+        """Block the (sender, receiver) *pairs*, in place of those blocked earlier for *cause*."""
         self._cuts[cause] = pairs
         self._cut_wires()
 
@@ -327,11 +334,11 @@ class Nemesis:
 
     def _can_found(self, uids: Sequence[PeerID]) -> bool:
         """
-        Tell whether the cluster is still bootstrapping, and *uids* will be a quorum afterwards.
+        Tell whether the cluster is still bootstrapping and will then have a quorum among *uids*.
 
-        The first log entry lists each member with the random id of its disk. If a server has lost a
-        disk, the entry may list the lost disk's id, and the server could not vote. So only servers
-        that have never lost a disk count.
+        Only servers that have never lost a disk count toward that quorum. The reason is that the
+        first log entry lists each member with the random id of its disk. If a server has lost a
+        disk, the entry may list the lost disk's id, and then that server cannot vote.
         """
         disks = {uid: self.cluster.servers[uid].disk for uid in self.cluster.uids}
         if any(disk.state is None or disk.state.founding is not None for disk in disks.values()):

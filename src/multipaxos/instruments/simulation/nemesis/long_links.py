@@ -22,10 +22,10 @@ LONG = 0.15
 @dataclass(eq=False)
 class SimulatedBackground:
     """
-    Simulates the thread in which a server applies slow links.
+    Simulates the background thread in which a server applies slow log entries.
 
-    It is a :class:`~multipaxos.chain.evaluation.Background`. *seconds* returns how long the updates
-    of a link take.
+    It implements :class:`~multipaxos.chain.evaluation.Background`. *seconds* is a function that is
+    given the updates in one log entry, and returns how long they take to apply.
     """
 
     server: SimulatedServer
@@ -33,7 +33,7 @@ class SimulatedBackground:
     _last_seconds: float = 0.0
 
     def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
-        """Return the result of *work* if its *updates* take no time; otherwise None."""
+        """Draw how long *updates* take to apply. If zero, return ``work()``; otherwise None."""
         self._last_seconds = self.seconds(updates)
         return None if self._last_seconds else work()
 

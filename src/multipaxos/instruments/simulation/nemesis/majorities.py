@@ -16,7 +16,7 @@ from multipaxos.machines.state_machine import Command
 
 
 def is_named(cluster: SimulatedCluster, uid: PeerID, charter: Charter | None) -> bool:
-    """Tell whether *charter* lists *uid* as a voter, in the life that its disk now holds."""
+    """Tell whether the member list *charter* names *uid*, with its current disk, as a voter."""
     state = cluster.servers[uid].disk.state
     if state is None or charter is None or state.chain_id != cluster.chains.current.name:
         return False
@@ -30,11 +30,11 @@ def votes(cluster: SimulatedCluster, uid: PeerID, charter: Charter | None) -> bo
 
 def can_decide(cluster: SimulatedCluster, uids: Collection[PeerID]) -> bool:
     """
-    Tell whether *uids* can decide without any other server.
+    Tell whether the servers *uids* can decide log entries without any other server.
 
-    They need a quorum under the newest membership that any of them knows of, and under every later
-    membership. The older membership matters because *uids* may have missed a change. They must then
-    decide that change again, under the old membership, before they can go on under the new one.
+    They may have missed some membership changes. They must then decide each missed change again,
+    under the membership that preceded it. So they need a quorum under the last membership that any
+    of them knows of, and under every membership since.
     """
     return all(
         cluster.invariants.quorums.of(charter).can_decide(
@@ -60,9 +60,9 @@ def can_decide_after_admitting(
     """
     Tell whether *uids* are still a majority if *newcomer* is promoted to a voter.
 
-    This matters only if *charter* lists the newcomer as a member that does not vote yet. Its
-    promotion may be decided after its disk is lost. It then counts toward the cluster's size, but
-    cannot vote.
+    The promotion may be decided after the newcomer has lost its disk. The newcomer then counts
+    toward the cluster's size, but cannot vote. Return True if no promotion is pending, that is, if
+    the member list *charter* does not have the newcomer as a non-voting member.
     """
     member = None if charter is None else charter.member(newcomer)
     if charter is None or member is None or newcomer in charter.voters:
@@ -84,9 +84,9 @@ def can_decide_after(cluster: SimulatedCluster, uids: Collection[PeerID], change
 
 def draw_majority(cluster: SimulatedCluster, rng: Random) -> list[PeerID]:
     """
-    Return a random minimal set of servers that can decide, or all if no set can.
+    Return a random minimal set of servers that form a quorum, or all servers if there is none.
 
-    Servers that an operator keeps down are left out.
+    Servers that an operator keeps down are always left out.
     """
     left = cluster.enabled()
     if can_decide(cluster, left):
@@ -99,7 +99,11 @@ def draw_majority(cluster: SimulatedCluster, rng: Random) -> list[PeerID]:
 def _charters_ahead(
     cluster: SimulatedCluster, uids: Collection[PeerID]
 ) -> Iterator[Charter | None]:
-    """Yield the charters, newest first, ending with one that a voter in *uids* has applied."""
+    """
+    Yield the cluster's successive member lists, going back in time from the newest.
+
+    Stop after yielding a list that at least one voter in *uids* has already applied.
+    """
     model, charter = cluster.invariants.applied.model, cluster.charter
     while True:
         yield charter

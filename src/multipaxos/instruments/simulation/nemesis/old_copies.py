@@ -17,7 +17,7 @@ from multipaxos.instruments.simulation.disks.disk import Copy, Rollback
 
 @dataclass(frozen=True, slots=True)
 class _Loss:
-    """A *rollback*, and the *links* on which it may have undone votes."""
+    """A disk's *rollback*. *links* numbers the log entries whose votes the disk may have lost."""
 
     rollback: Rollback
     links: range
@@ -27,7 +27,7 @@ class OldCopies:
     """Copies of the disks of a *cluster*, to be put back when a disk is lost."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
-        """Begin without any."""
+        """Begin without any copies."""
         self._cluster = cluster
         self._copies: dict[PeerID, Copy] = {}
         """The copy that is kept of each disk."""
@@ -42,10 +42,11 @@ class OldCopies:
 
     def put_back(self, uid: PeerID, draw: int) -> bool:
         """
-        Roll the disk of *uid* back to its kept copy or, failing that, to a recent save.
+        Roll back the disk of *uid* to the copy made by :meth:`take`, or else to a recent save.
 
-        *draw* is a random number that selects the save. Return False if there is no older state, if
-        a fault of the disk is pending, or if *draw* says that the disk is to be lost altogether.
+        Return whether the disk was rolled back. It is left alone if it has no older state, if it is
+        full, or if its next save is set to fail or crash. *draw* is a random number that selects
+        the recent save. An even *draw* selects none, so that the caller wipes the disk.
         """
         disk = self._cluster.servers[uid].disk
         if not disk.recent or disk.full or disk.fails or disk.cut is not None:
@@ -58,8 +59,9 @@ class OldCopies:
             return False
         self._cluster.put_back(uid, *copy)
         assert disk.rollback is not None
-        # Find the last link on which the server may have voted. If the copy is from an earlier
-        # life, the disk no longer shows that link, so take the highest link of any server.
+        # Find the last log entry on which the server may have voted. If the server has lost a disk
+        # since the copy was made, its current disk may not show that entry. In that case, take the
+        # highest entry on any server's disk.
         is_earlier_life = copy.state.birth != lost.state.birth
         disks = [one.disk for one in self._cluster.servers.values()] if is_earlier_life else [disk]
         states = [lost.state, *(each.recent[-1].state for each in disks if each.recent)]
@@ -69,18 +71,26 @@ class OldCopies:
 
     def explain(self, violation: InvariantViolation) -> bool:
         """
-        Tell whether *violation* is on a link whose votes a rolled-back server forgot.
+        Tell whether a disk rollback explains *violation*.
 
-        This counts only if the server has acted since, without noticing the old copy.
+        It does if two things hold. The rollback may have erased a server's votes on the log entry
+        that the violation concerns. And that server then took part in the protocol without having
+        noticed the rollback.
         """
         acting = self._cluster.servers[self._cluster.acting]
         rollback = acting.disk.rollback
         if rollback and acting.up and acting.replica.birth == rollback.birth:
-            rollback.has_run = True  # A sole member votes before it has saved or sent anything.
+            # Count the current server as having run on the old copy, even if it has not saved or
+            # sent anything yet: a cluster's only member votes before it does either.
+            rollback.has_run = True
         return any(loss.rollback.has_run and violation.link in loss.links for loss in self._losses)
 
     def counts(self) -> Counter[str]:
-        """Count the old copies that were noticed in time, noticed late, and never noticed."""
+        """
+        Count the rollbacks by when they were noticed.
+
+        "in time" is before the server acted on the old copy, "late" is after, "missed" is never.
+        """
         return Counter(
             ("late" if rollback.has_run else "in time") if rollback.is_caught else "missed"
             for rollback in (loss.rollback for loss in self._losses)

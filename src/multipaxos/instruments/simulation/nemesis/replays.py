@@ -35,8 +35,8 @@ class Replays:
         """
         Replay old messages now, and again at each interval.
 
-        Each time, replay one random message, and the last messages of the servers that *gone*
-        returns.
+        Each time, replay one random message, and also the last messages of each unavailable server.
+        *gone* is a function that returns the unavailable servers.
         """
         cluster = self._cluster
         cluster.time.call_later(self._every_seconds, lambda: self.repeat(gone))

@@ -1,8 +1,8 @@
 """
-The schedule of a run's faults: drawn from the seed before the run, one by one.
+The schedule of a run's faults. Every fault is drawn from the seed before the run starts.
 
-This lets a run be shrunk by leaving faults out. A fault does not name its server; it holds a number
-that selects one in a cluster of any size.
+A failing run can therefore be shrunk, that is, simplified by leaving out single faults. A fault
+does not name its server; it holds a number that selects one in a cluster of any size.
 """
 
 import math
@@ -35,9 +35,12 @@ class Fault:
     """One scheduled fault."""
 
     number: int
-    """Identifies the fault, so that shrinking can keep it or leave it out."""
+    """The fault's id, by which it is kept or left out when a failing run is simplified."""
     at: float
-    """When it strikes, in seconds. With an *aim*, this is the delay after the trigger."""
+    """
+    When the fault strikes, in seconds from the start of the run. If the fault waits for a protocol
+    event (see *aim*), the seconds count from that event.
+    """
     kind: FaultKind
     draw: int
     """A random number that selects the target server, and other details."""

@@ -4,14 +4,14 @@ Leaves servers with *stale votes*: they have accepted a value in a Paxos round t
 A *link* is one numbered entry of the cluster's replicated log. A *trap* is a partition that is set
 up to cause stale votes.
 
-Some messages say only under which proposal number a link was chosen or accepted, without the value.
-The code that uses them must notice if the server's own vote has another number. Random faults
-hardly ever get there, because four things must coincide:
+Some messages omit a link's value, and give only the proposal number under which it was chosen or
+accepted. A server that receives one must notice if its own vote has a different proposal number.
+Random faults hardly ever test that check, because four things must coincide:
 
-1. A request to accept reaches too few servers to be chosen. These are the *holders*.
-2. Its round ends: the proposer dies before it has saved its own vote, or is cut off as a holder.
-3. The holders miss the next round, and cannot tell it of their votes.
-4. The first message that reaches a holder again is from beyond that link.
+1. An Accept reaches too few servers for its value to be chosen. These servers are the *holders*.
+2. The round fails: the proposer dies before saving its own vote, or is cut off with the holders.
+3. The holders miss the next round, so its proposer does not learn of their votes.
+4. When a holder is reachable again, the first message that it gets is about a later link.
 """
 
 from dataclasses import dataclass, field
@@ -28,29 +28,30 @@ from multipaxos.speed.pipelining import AcceptEarly
 
 DEATHS = 0.8
 """
-The share of traps in which the proposer crashes. It usually restarts soon, before its lease as the
-leader has run out at the holders.
+The probability that the proposer crashes when a partition is set up to cause stale votes. The
+proposer usually restarts soon, while the servers with stale votes still honour its leader's lease.
 """
 RESTARTS = 0.2
 """
-The share of traps that end with the restart of a holder. A restarted server must wait for a whole
-lease period.
+The probability that a cut-off server is restarted when a message to it ends the partition. The
+restart makes that server wait for a whole lease period.
 """
 LINKS_BEYOND = (1, 1, 1, 2)
 """
-The choices for how many links the cluster must get past the stale vote before a message may end the
-trap.
+The choices for how long servers with a stale vote stay cut off, counted in log entries. A message
+can end the partition only if it is about an entry at least this far past the stale vote.
 """
 HINTS = (Accept, Accepted, AcceptEarly, Sync)
 NEWS = (HINTS, HINTS, HINTS, (Sync,), (object,))
 """
-The choices for the kinds of message that end a trap. HINTS are favoured: most other kinds would
-only make a holder catch up, without looking at its stale vote.
+The choices for which kinds of message end the partition around the servers with stale votes. The
+kinds in HINTS are favoured, because they make the receiver look at its stale vote. Most other kinds
+would only make it catch up.
 """
 LATE = 0.3
-"""The share of the blocked messages that arrive late, after the trap has ended."""
+"""The fraction of the messages blocked by a partition that are delivered after it has ended."""
 LEASES_MAX = 2.0
-"""The longest that a trap lasts, in lease periods."""
+"""The longest that servers are cut off to cause stale votes, in periods of the leader's lease."""
 
 
 @dataclass(kw_only=True, eq=False)
@@ -60,22 +61,26 @@ class _Trap:
     inside: list[PeerID]
     """The servers that are cut off."""
     news_at: int
-    """The trap ends when a message about this link or a later one is sent to a server inside."""
+    """
+    The number of a log entry. Only a message about this entry or a later one can end the partition,
+    and it must be addressed to a cut-off server.
+    """
     news: tuple[type, ...]
-    """The kinds of message that can end it."""
+    """The kinds of message that can end the partition."""
     missed: list[Envelope] = field(default_factory=list)
     """The messages that the trap has blocked."""
 
 
 class StaleVotes:
     """
-    Watches the cluster of *nemesis*, and sets a trap for a *share* of its Accepts.
+    Causes stale votes by cutting off a minority of the servers just as an Accept is sent.
 
-    There is only one trap at a time.
+    *share* is the probability that an Accept sets off such a partition, called a *trap*. There is
+    only one trap at a time. The cluster to watch is that of *nemesis*, the fault injector.
     """
 
     def __init__(self, nemesis: Nemesis, *, share: float) -> None:
-        """Begin without a trap."""
+        """Begin with no server cut off."""
         self._nemesis, self._cluster = nemesis, nemesis.cluster
         self._share = share
         self._rng = Random(f"{self._cluster.seed}/stale votes")
@@ -83,7 +88,7 @@ class StaleVotes:
         self._newest: object = None
 
     def sent(self, envelope: Envelope) -> None:
-        """Inspect an outgoing message. It may set a trap, or be blocked by one, or end one."""
+        """Inspect an outgoing message, which may start a partition, end it, or be blocked by it."""
         trap, message = self._trap, envelope.message
         if self._nemesis.stopped:
             self._trap = None

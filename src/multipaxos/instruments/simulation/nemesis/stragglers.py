@@ -1,12 +1,15 @@
 """
-Stragglers: copies of messages that arrive after their round, transfer or sender is gone.
+Sends *stragglers*: copies of messages that arrive when they are out of date.
 
-Some arrive after a random delay. Others arrive when they are easiest to mistake: just ahead of a
-lookalike, a newer message of the same kind and number on the same wire, but about another link.
-And when a proposer begins another round, the votes of its earlier rounds may all arrive again.
+By then their Paxos round or snapshot transfer may be over, or their sender may be gone.
+
+Some copies arrive after a random delay. Others arrive when they are easiest to mistake: just ahead
+of a *lookalike*. That is a newer message about another log entry, but with the same sender,
+receiver, kind, and proposal or part number. Finally, when a proposer begins another round, the
+votes of its earlier rounds may all arrive again.
 
 Random faults treat all messages alike, so they mostly hit common kinds. Here the n-th message of
-each kind is copied with probability ALWAYS_COPIED / n, so that rare kinds get their share.
+each kind is copied with probability ALWAYS_COPIED / n, so that rare kinds are copied too.
 
 A *link* is one numbered entry of the cluster's replicated log. A *wire* is the one-way network path
 from one server to another.
@@ -39,9 +42,12 @@ class Stragglers:
         self._candidates = Counter[str]()
         """How many messages of each kind could have been copied so far."""
         self._latest: dict[object, tuple[int, Envelope]] = {}
-        """The latest message of each group of lookalikes, with the link that it is about."""
+        """
+        The latest message of each group, with the number of the log entry that it is about. The
+        messages in a group have the same sender, receiver, kind, and proposal or part number.
+        """
         self._votes: dict[tuple[PeerID, int], list[Envelope]] = {}
-        """The promises and acceptances that were sent to each proposer, by proposer and link."""
+        """The Promise and Accepted messages sent to proposers, by (proposer, log entry number)."""
 
     def sent(self, envelope: Envelope) -> None:
         """Perhaps send a late copy of *envelope*, or resend older messages just ahead of it."""

@@ -1,10 +1,11 @@
 """
-Swarm configurations: unusual conditions for a run, such as tight limits and mixed servers.
+Swarm configurations: random, unusual conditions for a run, such as tight limits.
 
 Many bugs hide behind a limit that an ordinary run never reaches, or between two servers that
-differ. So a varied run has limits of one or two instead of thousands, servers with different
-strategies and settings, and aimed faults. Each configuration has only some of these, because they
-can mask each other (Groce et al., Swarm Testing, 2012). ``--variety`` selects one by number.
+differ. So a configuration may lower limits from thousands to one or two, give the servers different
+strategies and settings, and add aimed faults. Each configuration does only some of these things,
+because they can mask each other (Groce et al., Swarm Testing, 2012). The option ``--variety``
+selects a configuration by its number.
 
 A *strategy* is a mixin that adds one feature to the servers' protocol. An *aimed* fault waits for a
 protocol event, its *trigger*. The *master* is the elected leader.
@@ -34,10 +35,10 @@ from multipaxos.instruments.simulation.random_source import RandomSource
 from multipaxos.instruments.simulation.servers.server import Equipment
 
 VARIETY_MAX = 999_999_999
-"""The highest number of a configuration."""
+"""The highest number that ``--variety`` accepts. Each number selects one swarm configuration."""
 
 LIVELY = ("resolution", "sync")
-"""The strategies that every server needs for the cluster to make progress."""
+"""The names of the mixins that every server needs if the cluster is to make progress."""
 
 LIMITS: Final[Mapping[str, tuple[int, ...]]] = {
     "part_characters": (1, 1, 12),
@@ -75,46 +76,54 @@ renewed.
 
 SHARES = (0.0, 0.15, 0.4)
 """
-The choices for the probability that a server lacks any given optional strategy. Each configuration
-draws one of them.
+The choices for the probability that a server lacks any given optional protocol feature. Each
+configuration draws one of these probabilities.
 """
 
 PLAIN = 0.15
-"""The share of servers that lack all optimizing strategies, in a cluster whose servers differ."""
+"""The probability that a server lacks all protocol optimizations, in runs whose servers differ."""
 
 TIGHTNESS = (0.2, 0.6, 1.0, 1.0)
 """The choices for the probability that any given limit gets one of its small values in LIMITS."""
 
 AIMED_FROM = 1_000_001
-"""The number given to the first aimed fault. It is above that of any fault with a fixed time."""
+"""
+The first id for faults that wait for a protocol event. It is high enough not to clash with the ids
+of the faults that strike at a fixed time.
+"""
 AIMED = (0.0, 0.3, 0.6)
-"""The choices for the probability that a fault is aimed at any given trigger."""
+"""The choices for the probability that a run aims a fault at any given kind of protocol event."""
 DELAYS = (0.0, 0.0005, 0.002, 0.01, 0.1, 0.3, 0.9)
-"""The choices for the seconds from a trigger to its fault: from none to about a lease."""
+"""
+The choices for the delay, in seconds, between a protocol event and the fault that it sets off. The
+longest is about the length of the leader's lease.
+"""
 OUTAGES = (0.001, 0.01, 0.3, 0.3, 1.5, 5.0)
 COUNTS = (1, 1, 2, 2, 3, 3, 5, 8, 13, 21, 34, 55)
-"""The choices for which occurrence of a trigger sets off its fault."""
+"""The choices for n, where a fault strikes at the n-th occurrence of a given protocol event."""
 BRIEF_SECONDS = 0.3
 """
-The longest duration of an aimed fault that may strike repeatedly. Repeating a longer fault could
-block all progress.
+A fault that is set off by a protocol event may strike repeatedly only if it lasts at most this many
+seconds. Repeating a longer fault could block all progress.
 """
 
 TRAITS: Final[Mapping[str, tuple[str, tuple[float, ...]]]] = {
     "shifted": ("shift", (0, 0, 0, -1, 1)),
     "echoes": ("echoes", (0.0, 0.1, 0.5)),
-    # Between distant servers, a message can outlive its round, its lease or its sender.
+    # A distance of 0.1 seconds between servers tests messages that arrive after their Paxos round
+    # or lease has ended, or after their sender has died.
     "distance": ("distance", (0.0, 0.0, 0.1)),
     "entries": ("entries", (0, 0, 3, 9)),
     "patience": ("patience", (1.0, 1.0, 0.1, 0.02)),
     "straggler_seconds": ("stragglers", (0.0, 1.0, 5.0, 15.0)),
-    # These intervals are shorter than any lease.
+    # Old messages are replayed at intervals that are shorter than any lease of the leader.
     "replay_seconds": ("replays", (0.0, 0.0, 0.05, 0.15)),
-    "tempo": ("tempo", (1, 1, 3, 8)),  # Faster faults let a short run have many of them too.
+    # A higher tempo speeds up the faults, so that even a short run has many.
+    "tempo": ("tempo", (1, 1, 3, 8)),
 }
 """
-The fields of :class:`SwarmConfig` that take one simple random draw. Each maps to the name of its
-draw and the values to choose from.
+The fields of :class:`SwarmConfig` that are simply picked at random from a list. Each field's name
+maps to a pair: a label that seeds the random choice, and the values to choose from.
 """
 
 HASTE = 0.7
@@ -147,8 +156,8 @@ class ServerConfig:
     """
     How one server differs from the others.
 
-    *settings* holds its own settings, and *without* the strategies that it lacks. *starts_at* is
-    the time of its first start, and *save_seconds* the time that a save takes.
+    *settings* holds its own settings. *without* names the strategies (mixins) that it lacks.
+    *starts_at* is the time of its first start. *save_seconds* is how long a save to disk takes.
     """
 
     settings: Mapping[str, float]
@@ -175,7 +184,7 @@ class SwarmConfig:
     """
     servers: Mapping[PeerID, ServerConfig] = field(default_factory=dict)
     aimed: tuple[Fault, ...] = ()
-    """The faults that wait for a trigger."""
+    """The faults that are set off by a protocol event rather than at a fixed time."""
     echoes: float = 0.0
     """The share of requests that are sent again long after they were answered."""
     has_listeners: bool = False
@@ -185,7 +194,7 @@ class SwarmConfig:
     are_hasty: bool = False
     """Whether distant servers have timeouts that expire before an answer can arrive."""
     entries: int = 0
-    """The number of extra keys that a dictionary starts with."""
+    """The number of extra keys with which the replicated dictionary is filled at the start."""
     patience: float = 1.0
     """The factor by which the clients' retry interval is scaled."""
     straggler_seconds: float = 0.0
@@ -201,11 +210,11 @@ class SwarmConfig:
     gathers: bool = False
     """Whether a server handles the requests that arrive at the same instant in one batch."""
     tempo: int = 1
-    """The factor by which the scheduled faults are more frequent and shorter."""
+    """How many times faster than usual the scheduled faults come and go."""
     hindrances: Mapping[type, Hindrance] = field(default_factory=dict)
     """Special probabilities of loss, duplication and delay for some kinds of message."""
     are_loyal: bool = False
-    """Whether a client stays with a server that works, instead of retrying at the next."""
+    """Whether a client keeps waiting for a working server, instead of retrying at another one."""
     churns: bool = False
     """Whether every write changes all of the extra keys that *entries* adds to the dictionary."""
     flushes: bool = False
@@ -221,8 +230,9 @@ class SwarmConfig:
         """
         Return each server's class and settings, given the default *strategies* and *settings*.
 
-        An *inherited* cluster was created by an older release, whose log does not record the limit
-        on client sessions. Each server takes that limit from its own settings, so it must not vary.
+        If *inherited* is true, the cluster was created by an older release, which did not record
+        the setting ``sessions_max`` in the log. The servers then each use their own value, and
+        these values must agree. So in that case all servers keep the default ``sessions_max``.
         """
         composed: dict[frozenset[str], type[BaseReplicatedValue]] = {}
         equipment = {}
@@ -265,7 +275,7 @@ class SwarmConfig:
         )
 
     def network_model(self, usual: NetworkModel) -> NetworkModel:
-        """Return the *usual* model, with the hindrances and the distance between the servers."""
+        """Return the model *usual* with this configuration's message faults and delays applied."""
         usual = replace(usual, hindrances=self.hindrances) if self.hindrances else usual
         if not self.distance:
             return usual
@@ -322,10 +332,10 @@ def draw_swarm_config(
     number: int, uids: Sequence[PeerID], strategies: Sequence[str]
 ) -> SwarmConfig:
     """
-    Return the configuration with that *number*, for servers *uids* with *strategies*.
+    Return configuration number *number* for the servers *uids*, which normally run *strategies*.
 
-    Every trait is drawn by name, so adding a server, strategy, limit, setting or trigger leaves all
-    other draws as they were.
+    Each random choice is seeded with its own name. So adding a server, strategy, limit, setting or
+    trigger leaves all other choices as they were.
     """
     source = RandomSource(f"{number}/variety")
     tightness, share = source.choice("tightness", TIGHTNESS), source.choice("share", SHARES)
@@ -367,8 +377,9 @@ def _draw_missing(
         missing.update(name for name in NOT_PLAIN if name in strategies)
     if source.happens("--elect-master", share / 2):
         missing.update(name for name in MASTER_ONLY if name in strategies)
-    # Drop "heartbeats" and "pipelining" if a strategy that they need is missing. Otherwise the next
-    # loop would restore what they need, and few servers would lack the strategy "master".
+    # The last loop below puts back every strategy that a remaining strategy needs. "heartbeats" and
+    # "pipelining" need "master", so "master" would nearly always be put back. To avoid that, first
+    # drop each of those two if a strategy that it needs is missing.
     for name in ("heartbeats", "pipelining"):
         if name in strategies and not missing.isdisjoint(needs_of(name)):
             missing.add(name)
@@ -387,7 +398,8 @@ def _draw_settings(source: RandomSource) -> dict[str, float]:
 
 def _draw_aimed(source: RandomSource) -> Iterator[Fault]:
     kinds, share = sorted(FaultKind, key=source.fraction)[:4], source.choice("share", AIMED)
-    # Most of these triggers never occur in a run, and their faults then never strike.
+    # Choose the protocol events to aim faults at. Most of the chosen events never occur in a given
+    # run, so fewer faults strike than are drawn here.
     triggers = [trigger for trigger in Trigger if source.happens(trigger.name, share)]
     for number, trigger in enumerate(triggers):
         own = source.of(trigger.name)

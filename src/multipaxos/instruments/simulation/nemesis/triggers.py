@@ -1,8 +1,8 @@
 """
 The moments at which a fault does the most harm, and the observer that waits for them.
 
-A fault at a random time rarely hits the few milliseconds in which a bid for mastership or a
-snapshot is in flight. An aimed fault does.
+A fault at a random time rarely hits the few milliseconds in which, say, a snapshot is in flight or
+a leader is being elected. So an *aimed* fault waits for such a moment, which is its *trigger*.
 
 A *bid* is a server's proposal to make itself the master (the leader). A *link* is one numbered
 entry of the cluster's replicated log.
@@ -22,11 +22,16 @@ from multipaxos.speed.pipelining import AcceptEarly
 
 
 class Trigger(Enum):
-    """A moment for a fault, defined by the messages that a server sends or an event it reports."""
+    """
+    A moment at which a fault can be set off.
+
+    Each member's value lists what marks that moment: the kinds of message that a server sends, or
+    the kind of event that it reports.
+    """
 
     ASKS_FOR_PROMISES = (Prepare,)
     ASKS_TO_ACCEPT = (Accept, AcceptEarly)
-    BIDS = (NewMaster,)  # This is an Accept whose value is a NewMaster link.
+    BIDS = (NewMaster,)  # A server sends an Accept that proposes itself as the new leader.
     HELPS = (Decided,)
     CATCHES_UP = (CatchUp,)
     SENDS_PART = (SnapshotPart,)
@@ -45,8 +50,8 @@ _TRIGGER_OF = {cause: trigger for trigger in Trigger for cause in trigger.value}
 
 AGAIN_MAX = 20
 """
-The most times that one aim sets off its fault. A server that crashed in every round would never
-make progress.
+The most times that a repeating fault strikes. Without this limit, a server could crash in every
+Paxos round and never make progress.
 """
 
 
@@ -74,10 +79,11 @@ class Aim:
 @dataclass(eq=False)
 class TriggerWatcher:
     """
-    Calls *on_trigger* with the server and the aim whenever one of *aims* is met in *cluster*.
+    Watches *cluster* for the moments that *aims* describe, and calls *on_trigger* at each.
 
-    Triggers during the bootstrap, which decides link 0, are ignored: a fault there might keep the
-    cluster from ever starting.
+    The arguments are the server that caused the trigger, and the matching Aim. Triggers are ignored
+    while the cluster is bootstrapping, that is, deciding its first log entry. A fault at that time
+    might keep the cluster from ever starting.
     """
 
     cluster: SimulatedCluster
@@ -90,7 +96,7 @@ class TriggerWatcher:
         self._newest: object = None
 
     def sent(self, envelope: Envelope) -> None:
-        """Inspect an outgoing message; a broadcast counts once."""
+        """Count an outgoing message if it is an awaited trigger. A broadcast counts only once."""
         message = envelope.message
         if message is self._newest:
             return

@@ -1,1 +1,1 @@
-"""Simulated operators, who change the members and follow the manual while faults are injected."""
+"""Simulated operators, who administer a cluster by the manual while faults are injected."""

@@ -19,21 +19,26 @@ from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
 
 PAUSE_SECONDS = 3.0
-"""The operator's average pause between two changes."""
+"""The average number of seconds between two of the operator's attempts to change the cluster."""
 
 RESPONSE_SECONDS = 1.0
 """The time from a server's halt until the operator (:class:`OnCall`) wipes and restarts it."""
 
 SESSIONS_MAX = 10_000
-"""The session limit that the operator sets; high enough that no client is forgotten."""
+"""
+The lowest value to which the operator sets ``sessions_max``.
+
+That setting limits how many clients' last results the cluster remembers. This value is so high that
+a run never reaches the limit.
+"""
 
 
 class Operator:
     """
-    Adds, replaces and removes members at random, and sets a rule, until told to stop.
+    Adds, replaces and removes members and changes a setting, at random, until told to stop.
 
-    It reads the members from a server that may be behind; the cluster refuses the change if the
-    members have changed since.
+    The operator reads the list of members from a server that may be behind. If that list is out of
+    date, the cluster refuses the change.
     """
 
     def __init__(
@@ -43,7 +48,7 @@ class Operator:
         self._permits = permits
         self.stopped = False
         self.asked = 0
-        """The number of changes that it has requested."""
+        """The number of changes that the operator has requested."""
         self._cluster = cluster
         self._rng = Random(f"{seed}/operator")
 
@@ -72,7 +77,7 @@ class Operator:
         change = (MULTIPAXOS, *self._rng.choice(tuple(self._changes(charter))))
         if self._permits(change):
             self.asked += 1
-            # Nobody waits for the answer: it may come when the operator is gone.
+            # Do not wait for the answer: it may not come until after the operator has stopped.
             cluster.submit(server.uid, change, client=f"operator-{self.asked}")
 
     def _changes(self, charter: Charter) -> Iterator[Command]:
@@ -104,7 +109,12 @@ class OnCall:
     is_strict: bool
 
     def halted(self, reason: str) -> None:
-        """If the server of the current event has halted with a useless state, plan its wipe."""
+        """
+        Handle the halt of the server that the simulation is running at this moment.
+
+        Plan to wipe and restart the server if it holds a replicated log other than the current one,
+        or if it is no longer a member and its disk was rolled back to an old copy.
+        """
         cluster = self.cluster
         server = cluster.servers[cluster.acting]
         if server.driver is None or not server.driver.halted_for_good:
@@ -120,8 +130,8 @@ class OnCall:
 
     def _start_without_state(self, server: SimulatedServer, chain_id: str) -> None:
         disk, is_astray = server.disk, chain_id != self.cluster.chains.current.name
-        # Check again that the state is useless, because the disk may have been replaced since the
-        # halt.
+        # The disk may have been replaced since the server halted. So check again that there is a
+        # reason to wipe it.
         if disk.state and disk.state.chain_id == chain_id and (is_astray or disk.is_old_copy):
             self.cluster.crash(server.uid)
             self.cluster.wipe(server.uid)
@@ -129,7 +139,11 @@ class OnCall:
 
 
 def keep_handing_over(cluster: SimulatedCluster, count: int, *, seconds: float) -> None:
-    """Ask the leader *count* times within *seconds* to hand over to any server, even a dead one."""
+    """
+    Schedule *count* requests that the leader pass its leadership to a random server.
+
+    The requests fall within the first *seconds* seconds of the run. The chosen server may be down.
+    """
     rng = Random(f"{cluster.seed}/hand-overs")
 
     def ask(successor: PeerID) -> None:

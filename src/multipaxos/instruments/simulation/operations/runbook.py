@@ -2,12 +2,12 @@
 An operator who follows the manual, one procedure at a time, while the faults go on.
 
 A procedure is a generator that yields the seconds to wait. It does only what docs/running.md
-allows, and skips a step that the cluster cannot afford. So it must always complete once the faults
-stop, and must leave a cluster in which any majority can decide.
+allows, and skips any step that would leave too few servers to decide. So it must always complete
+once the faults stop, and must leave a cluster in which any majority can decide.
 
-The *chain* is the cluster's replicated log, and a *link* is one numbered entry of it. Servers
-without a state *found* a chain; a recovery or a restore replaces the chain with a new one, its
-*successor*. A server is *enabled* unless the operator keeps it down.
+The *chain* is the cluster's replicated log, and a *link* is one numbered entry of it. To *found* a
+chain is to create it, which servers with empty disks do. A recovery or a restore replaces the chain
+with a new one, its *successor*. A server is *enabled* unless the operator keeps it down.
 """
 
 from collections import Counter
@@ -42,18 +42,20 @@ from multipaxos.strategies.rejoin import NEAR_LINKS
 Procedure: TypeAlias = Iterator[float]
 
 POLL_SECONDS = 0.1
-"""How often the operator checks whether what it waits for has happened."""
+"""The seconds between two checks of a condition that the operator is waiting for."""
 RETRY_SECONDS = 2.0
 """How long the operator waits for an answer before it asks another server."""
 STOP_SECONDS_MAX = 1.0
 """How long the operator waits for a server to prepare for an orderly stop."""
 TRUCE_SECONDS_MAX = 60.0
 """
-The longest wait, while faults are suspended, for a write to be decided or for the servers of an old
-chain to halt.
+The time limit, in seconds, for two things that must happen while faults are suspended.
+
+One is that a write is acknowledged. The other is that the servers that still hold an old replicated
+log halt after a recovery or a restore.
 """
 SETTLE_SECONDS = 2.0
-"""How long the operator waits to be sure that servers have found each other, or founded a chain."""
+"""The seconds that the operator gives servers to connect, or to create a new replicated log."""
 PAUSES = (0.0, 0.0, 0.0, 0.05, 0.05, 0.7, 2.0)
 """The choices for the seconds between two stops or starts."""
 LARGE_BYTES_MAX = 4000
@@ -130,8 +132,8 @@ class Runbook:
 
     def _grow(self) -> Procedure:
         size = max(SMALL, len(self._charter.voters) + 1)
-        # The first growth happens without faults. With them it could take the whole run, and no
-        # other step would follow.
+        # Suspend the faults if this is the run's first step. Otherwise, adding the members could
+        # take the whole run, and no other step would follow.
         with nullcontext() if self.taken else self.quiet_period():
             for uid in self._outsiders()[: size - len(self._charter.voters)]:
                 yield from self._add(uid)
@@ -152,7 +154,7 @@ class Runbook:
             yield from self._add(uid, moves=True)
 
     def _configure(self) -> Procedure:
-        """Bring one member's configuration file up to date. All others stay as they are."""
+        """Write the current list of voters into the configuration file of just one of them."""
         voters = self._charter.voters
         self.cluster.addresses.configure(self._rng.choice(voters), voters)
         yield POLL_SECONDS
@@ -165,8 +167,8 @@ class Runbook:
         """
         cluster, rng, addresses = self.cluster, self._rng, self.cluster.addresses
         yield from self._shut_down([uid])
-        # A server whose disk is an old copy cannot be relied on to vote. So it may keep that disk
-        # only if the others can decide without it.
+        # A server whose disk was rolled back to an old copy cannot be relied on to vote. So it may
+        # keep that disk only if the other servers are a majority without it.
         is_affordable = not cluster.servers[uid].disk.is_old_copy or can_decide_beside(
             cluster, self._voting(), uid, replaces=replaces
         )
@@ -190,8 +192,8 @@ class Runbook:
         while not is_named(cluster, uid, self._charter):
             yield POLL_SECONDS
             if self._chain_on_disk(uid) not in ("", cluster.chains.current.name):
-                # A server of an earlier chain answered the newcomer first, so it has joined the
-                # wrong chain. Start it afresh.
+                # The new server has joined an outdated replicated log, because a server that still
+                # holds that log answered it first. Wipe the new server and start it again.
                 yield from self._shut_down([uid])
                 cluster.wipe(uid)
                 yield from self._start_up([uid])
@@ -201,7 +203,7 @@ class Runbook:
         yield from self._retire(uid)
 
     def _retire(self, uid: PeerID) -> Procedure:
-        """Wait until the remaining members can decide; then usually stop the removed *uid*."""
+        """Wait until the members can decide after *uid*'s removal; then usually shut *uid* down."""
         yield from self._until(lambda: can_decide(self.cluster, self._voting()))
         if self._rng.random() < 2 / 3:
             yield from self._shut_down([uid])
@@ -217,7 +219,11 @@ class Runbook:
         yield from self._shut_down(self._spared()[:1])
 
     def _start(self) -> Procedure:
-        """Start the servers that are down, even former members and those with an earlier chain."""
+        """
+        Start every server that the operator has stopped, unless its disk is empty.
+
+        This includes former members, and servers with data from before a recovery or a restore.
+        """
         servers = self.cluster.servers.values()
         yield from self._start_up(s.uid for s in servers if s.disk.state and not s.is_enabled)
 
@@ -245,7 +251,12 @@ class Runbook:
         yield from self._majority()
 
     def _large_values(self) -> Procedure:
-        """Write and read values whose size is near a link's limit, capped at LARGE_BYTES_MAX."""
+        """
+        Write and read large values, to test the size limit on an entry of the replicated log.
+
+        The sizes range from 0.4 to 3 times that limit. If LARGE_BYTES_MAX is lower than the limit,
+        they range from 0.4 to 3 times LARGE_BYTES_MAX.
+        """
         cluster, rng = self.cluster, self._rng
         bytes_max = cluster.class_of(cluster.uids[0]).link_bytes_max
         for share in (rng.uniform(0.4, 1.1), rng.uniform(1.0, 3.0)):
@@ -260,7 +271,7 @@ class Runbook:
                         break
 
     def _majority(self) -> Procedure:
-        """Stop all servers, start only a majority, and demand that it decides."""
+        """Stop all servers, start only a majority, and check that a write then succeeds."""
         cluster = self.cluster
         with self.quiet_period():
             everybody = list(dict.fromkeys((*cluster.enabled(), *self._charter.voters)))
@@ -302,7 +313,11 @@ class Runbook:
     # -- disasters ---------------------------------------------------------------------------------
 
     def _wipe(self) -> Procedure:
-        """Wipe a server and restart it without faults; check that it founds no second chain."""
+        """
+        Wipe and restart a server while faults are suspended.
+
+        Check that the server does not create a second replicated log beside the cluster's.
+        """
         cluster = self.cluster
         with self.quiet_period():
             yield from self._until(lambda: not any(server.stalled for server in cluster.live()))
@@ -310,7 +325,7 @@ class Runbook:
             spared = self._spared()
             if self._rng.random() < 2 / 3:
                 # Prefer the server whose configuration lists the fewest servers: it is the
-                # likeliest to found a second chain by mistake.
+                # likeliest to create a second replicated log by mistake.
                 spared.sort(key=lambda uid: len(cluster.listed_by(uid)))
             for uid in spared[:1]:
                 yield from self._shut_down([uid])
@@ -318,8 +333,8 @@ class Runbook:
                 earlier = set(cluster.chains.known)
                 yield from self._start_up([uid])
                 yield SETTLE_SECONDS
-                # Only a new chain that includes this server is a violation. A removed server that
-                # was wiped meanwhile may rightly found a chain of its own.
+                # A new replicated log is a violation only if this server helped to create it. Some
+                # former member may have been wiped meanwhile, and is allowed to create its own log.
                 new = [chain for name, chain in cluster.chains.known.items() if name not in earlier]
                 if any(uid in chain.founders for chain in new):
                     raise InvariantViolation(
@@ -342,7 +357,11 @@ class Runbook:
     def _restore_on(
         self, founders: Sequence[PeerID], *, missed: Collection[PeerID] = ()
     ) -> Procedure:
-        """Wipe all servers except those in *missed*, and restore the backup on *founders*."""
+        """
+        Restore the backup as a new cluster whose members are the servers in *founders*.
+
+        First stop all servers, and wipe the disks of those that are not in *missed*.
+        """
         cluster, rng = self.cluster, self._rng
         if self._backup is None:
             yield from self._back_up()
@@ -361,7 +380,11 @@ class Runbook:
         )
 
     def _recover(self) -> Procedure:
-        """Destroy half or more of the members, recover on a survivor, and perhaps grow again."""
+        """
+        Destroy half or more of the members, and run the disaster recovery on one that survives.
+
+        Afterwards, add new members half of the time.
+        """
         cluster, voters, able = self.cluster, self._charter.voters, self._able_to_recover()
         if not able or len(voters) == 1:
             return
@@ -381,7 +404,12 @@ class Runbook:
             yield POLL_SECONDS
 
     def _return(self) -> Procedure:
-        """Recover or restore on one member alone; then restart the others with their old chain."""
+        """
+        Check that servers halt if they come back after missing a recovery or a restore.
+
+        One member starts a new replicated log, by a recovery or a restore, while the other members
+        are down. Those members are then restarted with the old log still on their disks.
+        """
         cluster, abandoned = self.cluster, self.cluster.chains.current.name
         if len(self._voting()) < SMALL:
             return
@@ -402,9 +430,10 @@ class Runbook:
 
     def _await_end_of(self, chain_id: str) -> Procedure:
         """
-        Check that all servers of the old chain *chain_id* halt.
+        Check that all servers that still hold the old replicated log *chain_id* halt.
 
-        They can reach the servers of the new chain, so they must find out that theirs was replaced.
+        They can reach the servers that hold the new log, so they must learn that the old log has
+        been replaced.
         """
         cluster = self.cluster
         end = cluster.time.now + TRUCE_SECONDS_MAX
@@ -462,7 +491,7 @@ class Runbook:
         return charter
 
     def _voting(self) -> list[PeerID]:
-        """Return the enabled members that can vote, which requires an intact disk."""
+        """Return the members that can vote, leaving out those that the operator keeps down."""
         return [uid for uid in self.cluster.enabled() if votes(self.cluster, uid, self._charter)]
 
     def _able_to_recover(self) -> list[PeerID]:
@@ -476,7 +505,11 @@ class Runbook:
         return self._shuffled(u for u in self.cluster.uids if self._charter.member(u) is None)
 
     def _spared(self) -> list[PeerID]:
-        """Return the enabled members without which the others can decide."""
+        """
+        Return the members that the cluster could lose, any one at a time, and still decide.
+
+        Members that the operator already keeps down are left out.
+        """
         enabled = self.cluster.enabled()
         members = self._shuffled(uid for uid in enabled if uid in self._charter.voters)
         return [uid for uid in members if can_decide(self.cluster, {*enabled} - {uid})]

@@ -12,7 +12,7 @@ faults and steps by number.
 """
 
 PAUSE_SECONDS = 2.0
-"""The average time from one step to the next."""
+"""The average number of seconds between the scheduled times of two consecutive steps."""
 
 SHARE = 0.7
 """The probability that a run includes any given kind of step."""
@@ -63,7 +63,11 @@ class OperatorStep:
 
 
 def draw_steps(seed: int, seconds: float) -> tuple[OperatorStep, ...]:
-    """Return the steps of a run of *seconds*. A longer run begins with the same steps."""
+    """
+    Return the steps for a run that is *seconds* seconds long.
+
+    A longer run with the same *seed* begins with the same steps.
+    """
     rng = Random(f"{seed}/steps")
     kinds = [kind for kind in StepKind if rng.random() < SHARE or kind in ALWAYS]
     weights = [WEIGHTS[kind] for kind in kinds]

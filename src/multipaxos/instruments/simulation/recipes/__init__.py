@@ -1,6 +1,12 @@
 """
-Tests the recipes (locks, elections, queues) in simulated runs, while servers and programs fail.
+Tests the recipes (locks, elections, queues) in simulations where servers and client programs fail.
 
-Reading order: ``programs`` (the surroundings of a program), ``feed`` (its watches), ``workloads``
-(what programs do), ``checker`` (what must hold), ``mistakes`` (what it must find), ``run``.
+Read the modules in this order:
+
+- ``programs``: a simulated client program, with its clock and its tasks.
+- ``feed``: the key changes that are reported to programs that watch keys.
+- ``workloads``: what the programs do.
+- ``checker``: the promises that the recipes must keep.
+- ``mistakes``: deliberately broken recipes, which the checker must catch.
+- ``run``: a whole simulated run.
 """

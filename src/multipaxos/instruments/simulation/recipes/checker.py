@@ -1,13 +1,13 @@
 """
-Checks that the recipes keep their promises, judging by the results that the programs got.
+Checks that the recipes keep their promises, judging by the results that client programs receive.
 
 The *recipes* are the client library's locks, elections, semaphores and queues. *True time* is the
-simulator's own time, as opposed to a drifting clock's. A *hold* is a granted lock, leadership,
-permit or queue item, and its *token* is a fencing token.
+simulator's own time, which does not drift as a program's clock does. A *hold* is a granted lock,
+leadership, permit or queue item, and its *token* is a fencing token.
 
-A restore or a recovery of the cluster can erase a hold. Its holder then has the length of one lease
-to notice, and is not checked for exclusion meanwhile. Tokens must keep growing even then. After
-FLUSHDB there is no such grace period.
+A restore or a recovery of the cluster can erase a hold. The holder then has the length of one lease
+to notice the loss. During that grace period, the mutual exclusion check ignores the holder, but
+tokens must still keep growing. FLUSHDB gives a holder no grace period.
 """
 
 from collections.abc import Callable
@@ -25,11 +25,13 @@ from multipaxos.recipes.line import WAITERS_MAX
 
 EXCLUSION = "Exclusion"
 """
-The promise that no more callers rely on a hold at one instant than the recipe allows, and that
-``run_once`` never runs a job twice in one period.
+The name of the promise of mutual exclusion.
+
+A lock or other resource never has more holders at once than its recipe allows. Also, ``run_once``
+never runs a job twice in one period.
 """
 GROWING_TOKENS = "GrowingTokens"
-"""The promise that each token is above all earlier tokens of its lock, election or item."""
+"""The promise that the fencing tokens of any one lock, election or queue item always increase."""
 FAIRNESS = "Fairness"
 """
 The promise that, without faults, callers get a resource in the order in which they asked.
@@ -45,22 +47,29 @@ PATIENCE = "Patience"
 """The promise that a waiting call returns by its deadline, and does not fail in an outage."""
 TRUTH = "Truth"
 """
-The promise that reads see acknowledged writes, that cached configurations (*views*) end up equal to
-the store, and that every queue item gets done.
+The name of the promise that programs see the right data and lose none. It has three parts:
+
+- Reads see all acknowledged writes.
+- A program's cached copy of configuration keys eventually matches the store.
+- Every queue item is processed.
 """
 EVERY_PERIOD = "EveryPeriod"
 """
-The promise that if ``run_once`` turns a caller away, another caller begins the job of that period,
-or a warning says why the job was skipped.
+The promise that ``run_once`` never skips a period silently.
+
+If it returns False to one caller, then either another caller begins that period's job, or a warning
+says why the job was skipped.
 """
 NO_LEFTOVERS = "NoLeftovers"
 """The promise that a resource which nobody holds or waits for leaves no key behind."""
 
 PROMPT_SECONDS = 1.0
 """
-The longest delay that the fairness and hand-over checks tolerate.
+The delay, in seconds, that the checker tolerates when there are no faults.
 
-It is much longer than a few requests take without faults, and shorter than any lease.
+A waiter must get a free resource within this time. Two callers that ask within this time of each
+other may be served in either order. The value is much longer than a few requests take, and shorter
+than any lease.
 """
 LEASE_MARGIN = 1.05
 """The largest factor by which clock errors may lengthen a lease on the servers."""
@@ -75,9 +84,9 @@ class Claim:
     lease_seconds: float
     is_shared: bool
     since: float
-    """The true time at which the caller began to wait."""
+    """The simulator's time at which the caller began to wait."""
     renewed_at: float
-    """The true time at which the caller last asked for its hold or a renewal, with success."""
+    """The simulator's time of the caller's last successful request to acquire or renew."""
     highest_before: int
     """The highest token that had been granted when the caller began to wait."""
     is_crowded_out: bool
@@ -87,7 +96,11 @@ class Claim:
     """
     token: int | None = None
     trusts: Callable[[], bool] | None = None
-    """Tells whether the caller would act on its hold now; None while it waits."""
+    """
+    A function that tells whether the caller believes that it still holds the resource.
+
+    It is None while the caller is waiting.
+    """
 
     @override
     def __str__(self) -> str:
@@ -103,7 +116,7 @@ class Resource:
     claims: list[Claim] = field(default_factory=list)
     tokens: set[int] = field(default_factory=set)
     busy_until: float = 0.0
-    """The true time until which the resource may still be held, as far as the checker knows."""
+    """The simulator's time until which the resource may be held, as far as the checker knows."""
 
 
 class Checker:
@@ -114,12 +127,12 @@ class Checker:
         self.feed = feed
         self.resources: dict[str, Resource] = {}
         self.calm_from = inf
-        """The true time from which there are no more faults."""
+        """The simulator's time after which there are no more faults."""
         self.grants = 0
 
     @property
     def now(self) -> float:
-        """The true time."""
+        """The current time on the simulator's own clock, which does not drift."""
         return self.feed.cluster.time.now
 
     def fail(self, name: str, explanation: str) -> NoReturn:
@@ -167,7 +180,7 @@ class Checker:
             claim.resource.busy_until = max(claim.resource.busy_until, until)
 
     def returned(self, program: Program, asked_at: float, timeout_seconds: float | None) -> None:
-        """Check that a call has kept its deadline, unless its *program* was paused."""
+        """Check that a call returned in time, unless *program* was paused during the call."""
         if timeout_seconds is not None and program.paused_until <= asked_at:
             seconds = self.now - asked_at
             if seconds > (timeout_seconds + GRACE_SECONDS) * LEASE_MARGIN:
@@ -175,7 +188,7 @@ class Checker:
                 self.fail(PATIENCE, f"{what} returned after {seconds:.3f} s")
 
     def check_now(self) -> None:
-        """Check what must hold at every instant."""
+        """Check that no resource has too many holders, and that waiters get free ones in time."""
         for resource in self.resources.values():
             self._check_exclusion(resource)
             self._check_hand_over(resource)
@@ -195,8 +208,9 @@ class Checker:
 
     def _check_token(self, claim: Claim, token: int) -> None:
         resource = claim.resource
-        # A grant may have been erased while its reply was delayed, and later grants may have
-        # overtaken that reply. So compare such a token only with those from before its request.
+        # If a restore, a recovery or FLUSHDB has erased keys since the caller began to wait, this
+        # grant may have been erased while its reply was on the way. Newer grants may then have been
+        # reported first. In that case, compare the token only with those granted before the wait.
         may_be_late = claim.since <= self.feed.erased_at
         highest = claim.highest_before if may_be_late else max(resource.tokens, default=0)
         if token <= highest or token in resource.tokens:

@@ -1,5 +1,5 @@
 """
-The changes of keys in a simulated cluster, as the watches of simulated programs report them.
+Records how keys change in a simulated cluster, for the simulated programs that watch those keys.
 
 The *chain* is the cluster's replicated log, and a *link* is one numbered entry of it. A restore or
 a recovery begins a new chain.
@@ -23,10 +23,10 @@ from multipaxos.machines.state_machine import Command, State
 
 class Feed:
     """
-    Collects the changes of keys from the chosen links, for the simulated programs' watches.
+    Collects key changes from the replicated log, for the simulated programs that watch keys.
 
-    Whenever a server of *cluster* saves to its disk, the feed reads the new links from the
-    invariant checkers' own copy of the chain.
+    The simulator's invariant checkers keep their own copy of that log. Whenever a server of
+    *cluster* saves to its disk, the feed reads any new entries from that copy.
     """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
@@ -34,7 +34,7 @@ class Feed:
         self.cluster = cluster
         cluster.watch(self)
         self.changes: list[Change] = []
-        """All changes so far. A change with the flag ``missed`` marks the start of a new chain."""
+        """All changes so far. A change with the flag ``missed`` marks a restore or a recovery."""
         self.listeners: dict[Callable[[], None], None] = {}
         """The functions to call at the next change, as an ordered set."""
         self.replaced_at = self.erased_at = -inf
@@ -47,21 +47,26 @@ class Feed:
 
     @property
     def state(self) -> Map[str, State]:
-        """The state after the newest chosen link."""
+        """The store's contents after the newest committed entry of the replicated log."""
         state: Map[str, State] = self.cluster.invariants.applied.model.prefixes[-1].value
         return state
 
     @property
     def texts(self) -> dict[str, str | None]:
-        """The value of each key after the newest chosen link."""
+        """The value of each key after the newest committed entry of the replicated log."""
         return _texts_of(self.state)
 
     def place_of(self, link: int) -> int:
-        """Return the index in :attr:`changes` of the first change made by *link* or later."""
+        """Return the index in :attr:`changes` of the first change from log entry *link* onward."""
         return bisect_left(self.changes, link, key=lambda change: change.link)
 
     def saved(self, _outbox: object) -> None:
-        """Schedule the collection of new changes, so that the checkers see this save first."""
+        """
+        Collect new changes after a server has saved to its disk.
+
+        The collection is scheduled as a separate event, because the invariant checkers must first
+        update their copy of the replicated log, from which the changes are read.
+        """
         self.cluster.time.call_at(self.cluster.time.now, self._catch_up)
 
     def _catch_up(self) -> None:

@@ -45,7 +45,7 @@ class WaitersLease(AsyncLock):
 
 
 class ObjectOwnsLock(AsyncLock):
-    """The mistake: once one task holds the lock, all tasks that share the lock object enter."""
+    """The mistake: while one task holds the lock, other tasks using the same object get it too."""
 
     @override
     async def __aenter__(self) -> int:
@@ -59,7 +59,7 @@ class EndlessLease(AsyncLock):
     """
     The mistake: the lock's key never expires.
 
-    So a caller that waits only briefly never gets the lock of a dead holder.
+    So if the holder dies, the lock stays taken, and callers with a short timeout never get it.
     """
 
     @override
@@ -71,7 +71,7 @@ class EndlessLease(AsyncLock):
 
 
 class LastingRecord(AsyncLock):
-    """The mistake: releasing the lock does not delete its key, which keeps the newest token."""
+    """The mistake: releasing the lock leaves its key behind, with the last fencing token in it."""
 
     @override
     async def _let_go(self, hold: Hold, call: Call) -> bool:
@@ -80,10 +80,18 @@ class LastingRecord(AsyncLock):
 
 
 class CountedTokens(LastingRecord):
-    """The mistake: tokens are counted in the lock's key, so a flush or restore sets them back."""
+    """
+    The mistake: fencing tokens come from a counter that is stored in the lock's key.
+
+    So FLUSHDB or a restore from a backup makes the tokens go backwards.
+    """
 
     class Counting(Leases):
-        """Counts tokens up by one, instead of using the number of the link that grants the hold."""
+        """
+        Makes each fencing token by adding one to the previous token.
+
+        The correct class uses the number of the replicated log entry that grants the lock.
+        """
 
         @override
         async def take(self, hold: Hold, *rest: Any, above: int = 0, **more: Any) -> Reply | None:
@@ -96,7 +104,7 @@ class CountedTokens(LastingRecord):
 
 class NoPeriod(AsyncLock):
     """
-    The mistake: ``run_once`` only takes the lock, and does not record that the period has run.
+    The mistake: ``run_once`` takes the lock, but does not record that the job ran in this period.
 
     After a quick job has released the lock, another host runs the job again in the same period.
     """
@@ -126,9 +134,9 @@ class PeriodFirst(AsyncLock):
 
 class ImpatientStandby(AsyncLock):
     """
-    The mistake: it stops waiting for the lock when a request gets no reply.
+    The mistake: a caller stops waiting for the lock as soon as one request gets no reply.
 
-    It should retry until its timeout.
+    The caller should retry until its timeout.
     """
 
     @override
@@ -140,7 +148,7 @@ class ImpatientStandby(AsyncLock):
 
 
 class SilentLoss(AsyncLock):
-    """The mistake: the lock never calls *on_lost*, so a holder is not told that it has lost it."""
+    """The mistake: *on_lost* is never called, so a holder is not told when it loses the lock."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         """Drop the callback."""
@@ -157,9 +165,9 @@ class NoLine(AsyncLock):
 
 class LeaseFromRing(AsyncLock):
     """
-    The mistake: a waiter that is handed the lock starts its lease timer only on hearing so.
+    The mistake: a waiter counts its lease from the moment it learns that it has the lock.
 
-    The lease really began earlier, when the waiter sent its request.
+    It should count from when it sent its request, because the lease may have begun that early.
     """
 
     class Careless(HeirLine):
@@ -177,14 +185,14 @@ class LeaseFromRing(AsyncLock):
 
 class ForgottenAnchor(AsyncSession):
     """
-    The mistake: a session keeps trusting its holds after their anchor key has expired.
+    The mistake: a session believes that it still holds its locks after their keys are gone.
 
-    A session with many holds ties their keys to one *anchor* key, and renews only that key. The
-    servers delete the tied keys when the anchor expires.
+    A session with many locks ties their keys to one *anchor* key, and renews only the anchor. When
+    the anchor expires, the servers delete all the tied keys. This session fails to notice that.
     """
 
     class Trusting(SessionLeases):
-        """Forgets which anchor key a hold depends on, once the two are tied."""
+        """Ties the locks' keys to one shared key (the anchor), but then forgets the anchor."""
 
         @override
         async def _tie(self, holds: Sequence[Hold], call: Call) -> None:
@@ -225,9 +233,10 @@ class InventedAnswer(AsyncCounter):
 
 class ReadCoversItsLink(AsyncConfiguration):
     """
-    The mistake: a cached configuration ignores changes in the same link as its read of a key.
+    The mistake: a cached configuration ignores a change that shares a log entry with its own read.
 
-    The change may have come after the read within that link, so the read did not see it.
+    One entry of the replicated log can hold several commands. If the change came after the read
+    within that entry, the read did not see it, and the cache stays out of date.
     """
 
     @override

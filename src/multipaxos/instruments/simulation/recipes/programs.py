@@ -26,7 +26,11 @@ LATENCY_SECONDS = 0.003
 PATIENCE_SECONDS = 0.4
 """How long a request waits for one server before it tries another."""
 TICK_SECONDS = 1e-6
-"""The shortest wait, so that rounding cannot keep a clock from reaching a deadline."""
+"""
+The minimum length of a wait, in seconds.
+
+A shorter wait could be rounded to zero, and the clock would then never reach the deadline.
+"""
 
 
 class Ended(BaseException):
@@ -124,7 +128,7 @@ class Program(AsyncRunner):
         self._rate = rate
         self._origin = self.rng.uniform(0, 1e4)
         self._server = self.rng.choice(feed.cluster.uids)
-        """The server that it sends its requests to."""
+        """The server to which the program sends its requests."""
         self._ids = RequestIDPool(self.new_id)
 
     @property
@@ -134,7 +138,7 @@ class Program(AsyncRunner):
 
     @property
     def is_cut_off(self) -> bool:
-        """Whether no message passes between it and the servers now."""
+        """Whether the program is currently unable to exchange messages with the servers."""
         return self.time.now < self.cut_off_until
 
     def start(self, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
@@ -210,7 +214,9 @@ class Program(AsyncRunner):
 
     @override
     async def work_until(self, signal: TaskSignal, work: Awaitable[object]) -> None:
-        await work  # A simulated job is not interrupted: it checks its lock itself.
+        # Ignore *signal*, which asks to cancel the work when its lock is lost. Simulated work
+        # checks for itself whether it still holds the lock.
+        await work
 
     @override
     async def next_change(self, watch: "SimulatedWatch", seconds: float) -> Change | None:
@@ -219,15 +225,15 @@ class Program(AsyncRunner):
     # -- as a store --------------------------------------------------------------------------------
 
     async def execute(self, *command: str, timeout_seconds: float = inf) -> Outcome:
-        """Send *command* and return its outcome. Retries reuse the request id, as in a client."""
+        """Send *command* and return its outcome. Like a real client, retry with the same id."""
         cluster, end = self.feed.cluster, self.now() + min(timeout_seconds, self.timeout_seconds)
         await self.travel()
         call = cluster.open_call(*self._ids.take(), command, on_return=self.caller().wake)
         while not call.answered and (seconds := end - self.now()) > 0:
             server = self._server
             if cluster.servers[server].up and not self.is_cut_off:
-                # Send the request from a separate simulator event, not from this task, because the
-                # server may be paused in the middle of handling it.
+                # The simulator may pause the server in the middle of handling the request. So send
+                # it from a separate simulator event, where such a pause cannot hold up this task.
                 self.time.call_at(self.time.now, partial(cluster.retry, call, server))
                 await self.wait(lambda: call.answered, min(seconds, PATIENCE_SECONDS))
             else:
@@ -252,12 +258,12 @@ class SimulatedWatch:
     """A watch of the keys for which *matches* is true, from log entry *from_link* on."""
 
     def __init__(self, program: Program, matches: Callable[[str], object], from_link: int) -> None:
-        """Report nothing yet."""
+        """Start watching at the first change made by log entry *from_link* or a later entry."""
         self._program = program
         self._matches = matches
         self._from_link = from_link
         self._place = program.feed.place_of(from_link)
-        """The index in the feed of the next change to examine."""
+        """The index in ``program.feed.changes`` of the next change to examine."""
 
     async def next(self, seconds: float) -> Change | None:
         """Return the next change, or None after *seconds*."""

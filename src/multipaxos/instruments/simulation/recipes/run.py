@@ -3,13 +3,13 @@ A whole simulated run of the recipes (locks, elections, queues and so on), from 
 
 The run has four phases:
 
-1. Servers fail. Programs pause, are cut off and die. An operator flushes, restores, recovers and
-   fills the store.
-2. The only fault is the death of a program. The checker now also demands fairness and prompt
-   hand-overs.
-3. Programs begin no new work. All remaining work must get done, even in a full store, and every
-   view must equal the store.
-4. All programs die. Only the keys that hold their data may remain.
+1. Servers fail. Client programs pause, are cut off and die. An operator flushes, restores, recovers
+   and fills the store.
+2. The only fault is the death of a program. The checker now also demands that waiters are served in
+   order, and promptly once a resource is free.
+3. Programs begin no new work. All remaining work must get done, even if the store is full. Every
+   program's cached configuration must match the store.
+4. All programs die. Keys that contain the programs' data may remain, but no others.
 
 A *hold* is a granted lock, leadership, permit or queue item. A *view* is a program's cached copy of
 some configuration keys. A *period* is an interval in which ``run_once`` must run its job once.
@@ -64,23 +64,27 @@ MISHAP_SECONDS = 2.5
 """The average time from one fault of a program (a death, pause or cut-off) to the next."""
 LEVELS = ("none", "calm", "rough", "rough")
 FREE_BYTES = (-2000, 0, 300, 1000)
-"""The choices for the bytes that are left free for holds when the operator fills the store."""
+"""
+The choices for how many bytes remain free for new locks after the operator fills the store.
+
+A negative number overfills the store.
+"""
 FULL_BYTES = MIB + MIB // 2
 """
-The size, in bytes, at which a store with a quota of 1 MiB refuses new holds.
+The size, in bytes, at which a store with a quota of 1 MiB stops granting locks and the like.
 
-A store has a *reserve* of extra space beyond its quota, which is 1 MiB in these runs. New holds may
-use half of that reserve.
+Some writes may exceed the quota, by using extra space called the *reserve*. In these runs the
+reserve is another 1 MiB, and requests for new locks may use half of it.
 """
 BALLAST = "ballast"
 DISASTERS = (StepKind.BACK_UP, StepKind.RESTORE, StepKind.RECOVER, StepKind.RESTART)
 
 
 class RecipeRun(RandomRun):
-    """A random run whose clients are programs that use one or two recipes, the *subjects*."""
+    """A random run whose clients are programs that use one or two recipes (``self.subjects``)."""
 
     def __init__(self, seed: int, mistake: Mistake | None = None) -> None:
-        """Generate the run for *seed*. If a *mistake* is given, programs use its wrong recipe."""
+        """Generate the run for *seed*. If *mistake* is given, programs use that broken recipe."""
         rng = self._rng = Random(f"{seed}/recipes")
         plan = RunPlan(
             seed=seed,
@@ -118,7 +122,12 @@ class RecipeRun(RandomRun):
 
     @override
     def _surroundings(self) -> AbstractContextManager[None]:
-        """Shrink the reserve beyond the quota, so that a small filler key can fill the store."""
+        """
+        Return a context in which a small filler key is enough to fill the store.
+
+        Some writes may exceed the store's quota, by using extra space called the reserve. The
+        context removes the reserve's minimum size, so the reserve is only as large as the quota.
+        """
         return substituted({"runtime.node.reserve.RESERVE_MIB_MIN": 0})
 
     @override
@@ -141,11 +150,12 @@ class RecipeRun(RandomRun):
     def _check_results(self) -> None:
         cluster = self.cluster
         if self.world.may_be_full:
-            # Wait for the operator first. If an outage has delayed its write of the filler key
-            # BALLAST, that write would recreate the key after the deletion.
+            # Before deleting the filler key BALLAST, wait for the operator's pending commands. An
+            # outage may have delayed a write to that key, which would recreate it afterwards.
             cluster.run_until(lambda: not self._operator.tasks, limit_seconds=DRAIN_SECONDS_MAX)
             self._operator.start(partial(self._operator.execute, "DEL", BALLAST))
-        # Wait until the holds that dead or cut-off programs have left behind have expired.
+        # Dead or cut-off programs may have left locks and other leased keys behind. Wait for those
+        # keys to expire.
         ends = [max(each.paused_until, each.cut_off_until) for each in self.programs]
         cluster.time.run_until(max(cluster.time.now, *ends) + LEASE_MARGIN * max(LEASES) + 1)
         self.checker.calm_from = cluster.time.now
@@ -163,7 +173,7 @@ class RecipeRun(RandomRun):
         self._check_leftovers()
 
     def counts(self) -> Counter[str]:
-        """Return how often each thing of interest has happened."""
+        """Return the run's statistics: the numbers of requests, grants, faults and so on."""
         result = self.result()
         return Counter(
             requests=result.requests,
@@ -202,8 +212,9 @@ class RecipeRun(RandomRun):
 
     def _skipped(self) -> list[str]:
         world, living = self.world, {program.name for program in self.programs}
-        # Excuse a period if its program died after marking it as begun. Other programs cannot tell
-        # whether the job had started by then.
+        # `run_once` marks a period as begun just before it runs the job. If the program died after
+        # setting that mark, other programs cannot tell whether the job had started. So do not count
+        # that period as skipped.
         died_at_start = {
             change.key
             for change in self._feed.changes
@@ -227,7 +238,8 @@ class RecipeRun(RandomRun):
         cluster.run_until(lambda: "queue/last" not in feed.texts, limit_seconds=DRAIN_SECONDS_MAX)
         self.close()
         cluster.run_for(LEASE_MARGIN * max(LEASES) + 2)
-        # These keys may remain: they hold data, or they mark periods and expire only minutes later.
+        # Keys with these prefixes may remain. Most of them contain data. The others record the
+        # periods in which `run_once` ran its job, and take minutes to expire.
         kept = ("count", BALLAST, SETTINGS, VIEWED, f"once{PERIOD}")
         if left := sorted(key for key in feed.texts if not key.startswith(kept)):
             self.checker.fail(NO_LEFTOVERS, f"the programs have left the keys {left}")

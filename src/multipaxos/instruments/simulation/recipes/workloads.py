@@ -56,13 +56,13 @@ PERIOD_SECONDS = 1.0
 PERMITS = 2
 ROWS = 5
 ROW_SECONDS = 8.0
-"""The longest time for which the workload "hoard" holds one of its ROWS contended locks."""
+"""The longest time for which a program of the workload named "hoard" holds a contended lock."""
 SETTINGS, VIEWED = "config/", "viewed/"
 OPENING_SECONDS = 0.025
 """
-The longest delay before a key of an opening view is changed.
+The longest delay between starting to open a view and changing one of its keys.
 
-A view takes about this long to read its keys, so the change races with that read.
+A new view takes about this long to read its keys, so the change races with that read.
 """
 
 
@@ -77,14 +77,17 @@ class World:
     """Whether programs still begin new work."""
     may_be_full: bool = False
     periods: dict[str, float] = field(default_factory=dict)
-    """The time at which ``run_once`` was called, by the key of each period whose job has run."""
+    """
+    The periods of ``run_once`` whose job has run. Maps the key of each period to the true time at
+    which ``run_once`` was called.
+    """
     turned_away: set[str] = field(default_factory=set)
     """
     The periods for which ``run_once`` returned False to a caller. A period is removed again if a
     caller gets an error for it.
     """
     warned: set[str] = field(default_factory=set)
-    """The periods for which a warning was logged."""
+    """The keys of the ``run_once`` periods about which the client library logged a warning."""
     additions: list[float] = field(default_factory=list)
     """The true times at which the counter's acknowledged additions were requested."""
     items: dict[str, float] = field(default_factory=dict)
@@ -95,7 +98,7 @@ class World:
     """The open views of the settings, each with its program and its prefix."""
 
     def make(self, recipe: type, *arguments: object, **options: object) -> Any:
-        """Return a new instance of *recipe*, or of the wrong class if that is a subclass of it."""
+        """Instantiate the class *recipe*, or the deliberately wrong subclass that replaces it."""
         kind = self.wrong if self.wrong and issubclass(self.wrong, recipe) else recipe
         return kind(*arguments, **options)
 
@@ -104,7 +107,7 @@ class Workload:
     """The work of one *program*, with its own lease length, and with or without a session."""
 
     def __init__(self, world: World, program: Program, *, lease_seconds: float) -> None:
-        """Start no task yet."""
+        """Create the program's session, and start that session with a probability of one half."""
         self._world = world
         self._checker = world.checker
         self._program = program
@@ -113,7 +116,7 @@ class Workload:
         self._told: set[Hold] = set()
         """The holds whose loss has been reported to this program."""
         self._used: dict[Hold, Owned | AsyncQueue] = {}
-        """The holds that it is using now, each with its recipe."""
+        """Maps each hold that the program is using now to the recipe object that granted it."""
         self._options: dict[str, Any] = {"name": program.name, "lease_seconds": lease_seconds}
         self._session: AsyncSession = world.make(AsyncSession, program, **self._options)
         if self._rng.random() < 1 / 2:
@@ -187,7 +190,7 @@ class Workload:
         return [turn]
 
     def crowd(self) -> list["Turn"]:
-        """Return a task that starts more waiters at once than one program may queue for a lock."""
+        """Return a task that starts a crowd of waiters for one lock, over the per-program limit."""
 
         async def turn() -> None:
             for _ in range(WAITERS_MAX + 8):
@@ -198,7 +201,12 @@ class Workload:
         return [turn]
 
     def hoard(self) -> list["Turn"]:
-        """Return tasks that hold enough locks for their session to renew them all via one key."""
+        """
+        Return tasks that hold many locks in one session.
+
+        A session with that many locks stops renewing each one. It makes them all depend on one
+        extra key, and renews only that key.
+        """
         self._session.start()
 
         async def turn() -> None:
@@ -284,8 +292,8 @@ class Workload:
         try:
             yield claim
         except MultipaxosError as error:
-            # The only allowed error is a full store's refusal of a new hold. Releasing a hold must
-            # work even then.
+            # Only one error is allowed: the store may refuse a new hold because it is full.
+            # Releasing a hold must work even when the store is full.
             if not (self._world.may_be_full and is_refusal(error) and claim.trusts is None):
                 self._checker.fail(PATIENCE, f"a call of {claim} for {name} raised {error!r}")
         finally:
@@ -320,8 +328,8 @@ class Workload:
         """
         Poll *acquire* a few times, and then call *release*.
 
-        As the manual advises, the program acts as the holder for almost one lease after each poll
-        that returns its token.
+        A successful poll returns a token. After each successful poll, the program acts as the
+        holder for slightly less than the length of a lease, as the manual advises.
         """
         program, checker = self._program, self._checker
         timeout_seconds = options.get("timeout_seconds", self._rng.choice(TIMEOUTS))
@@ -346,10 +354,10 @@ class Workload:
 
     async def _try(self, wait: Callable[..., Awaitable[Any]], seconds: float | None) -> Any:
         """
-        Call the function *wait* with a timeout of *seconds*, and return its result.
+        Call the function *wait* with *seconds* as its timeout, and return its result.
 
-        A timeout of 0 means a single attempt. Only then may *wait* fail because of an outage, in
-        which case this returns None. Any other error is raised.
+        A timeout of 0 means a single attempt. If such an attempt fails because of an outage, return
+        None. Every other error is raised.
         """
         asked_at = self._checker.now
         try:

@@ -37,7 +37,7 @@ class Pipe:
             self.time.call_later(self.seconds, partial(self.receiver.receive, data))
 
     def close(self) -> None:
-        """Tell the receiver that nothing follows what was sent."""
+        """Close the pipe. The receiver learns of this after it gets the data already sent."""
         if not self.is_closed:
             self.is_closed = True
             self.time.call_later(self.seconds, self.receiver.receive_close)

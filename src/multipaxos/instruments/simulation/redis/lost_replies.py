@@ -31,10 +31,11 @@ KINDS = ("reset", "mute", "cut", "isolate", "proxy", FaultKind.CRASH, FaultKind.
 """The kinds of fault. Those given as strings hit a proxy or its network; the rest hit a server."""
 KINDS_FOR_POPS = (*KINDS, *["isolate"] * len(KINDS))
 """
-The kinds of fault for the reply to a blocking pop. More than half are "isolate".
+The kinds of fault that may hit the reply to a blocking pop.
 
-A proxy gives up on a pop only if it reaches no server at all. It must then put the popped element
-back, and these faults are meant to test that.
+More than half of the entries are "isolate", which cuts the proxies off from all servers. A proxy
+gives up on a pop only if it can reach no server at all. It must then put the popped element back,
+and "isolate" is meant to test that.
 """
 
 
@@ -91,7 +92,8 @@ class LostReplies:
         """
         Crash or pause the server *uid* as soon as it has handled its current event.
 
-        The proxies lose the replies from that event in a crash, and get them late in a pause.
+        The server may send replies to proxies while it handles that event. If it crashes, those
+        replies are lost. If it pauses, they arrive late.
         """
         for proxy in self._proxies:
             if kind is FaultKind.CRASH:

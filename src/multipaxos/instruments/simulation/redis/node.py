@@ -55,14 +55,14 @@ class SimulatedNode(Server):
         """
         Build the server of *process*, and choose its options at random with *rng*.
 
-        *send_notice* sends subscriber counts to another server. They bypass the simulated network
-        that carries the Paxos messages.
+        *send_notice* sends a message with Pub/Sub subscriber counts to another server. These
+        messages bypass the simulated network that carries the Paxos messages.
         """
         self._process, self._rng, self._send_notice = process, rng, send_notice
         server, replica = process.server, process.replica
         self.gate = server.gate
         self.transports: dict[Transport, None] = {}
-        """The open connections of its clients."""
+        """The open client connections of this server."""
         super().__init__(
             ServerOptions(
                 config=replace(config, settings=replica.settings),
@@ -122,7 +122,7 @@ class SimulatedNode(Server):
 
 
 class _Calls(Silence):
-    """Replaces a server's trace, and reports each request and its outcome to the simulator."""
+    """A stand-in for a server's event tracer. It reports requests and outcomes to the simulator."""
 
     def __init__(self, process: Process) -> None:
         super().__init__()

@@ -23,7 +23,11 @@ class Restarts:
     def __init__(
         self, plan: RunPlan, nemesis: Nemesis, ports: Mapping[PeerID, ServersPort]
     ) -> None:
-        """Use the cluster of the fault injector *nemesis*. Restarts end when its faults end."""
+        """
+        Prepare to restart the servers of ``nemesis.cluster``.
+
+        *nemesis* is the fault injector. Once it has stopped, no more restarts are begun.
+        """
         self._plan, self._nemesis, self._ports = plan, nemesis, ports
         self._cluster = nemesis.cluster
         self._has_master = plan.master

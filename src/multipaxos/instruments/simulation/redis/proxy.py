@@ -44,7 +44,12 @@ class NetworkPath:
         self._receiver: Receiver | None = None
 
     def dial(self, receiver: Receiver) -> Pipe:
-        """Return a pipe to the server. If the server is down, *receiver* soon gets a close."""
+        """
+        Connect to the server, and return the pipe for sending to it.
+
+        Replies go to *receiver*. If the server is down, *receiver* soon learns that the connection
+        is closed.
+        """
         self._receiver = receiver
         back = Pipe(self._time, self._seconds, _Gated(self.replies, receiver))
         end = self.port.accept(back)
@@ -60,7 +65,7 @@ class NetworkPath:
 
 
 class SimulatedProxy:
-    """A real proxy as an endpoint for clients. Its process is paused while its gate is closed."""
+    """A real proxy that simulated clients can connect to. Closing its ``gate`` pauses it."""
 
     def __init__(
         self,
@@ -108,7 +113,12 @@ class SimulatedProxy:
     alert = note
 
     def _equip(self, account: Account) -> IoWorker:
-        """Add :meth:`_check_gap` and any deliberate bug to *account*, and return its I/O worker."""
+        """
+        Prepare a new *account* for the simulation, and return an I/O worker for it.
+
+        This installs a check that runs before the proxy disconnects subscribers over missed
+        messages (:meth:`_check_gap`). It also installs the simulation's deliberate bug, if any.
+        """
         feed: Any = account.feed
         feed._begin_anew = partial(self._check_gap, account, feed._begin_anew)  # noqa: SLF001
         self._plant(account)
@@ -116,10 +126,10 @@ class SimulatedProxy:
 
     def _check_gap(self, account: Account, begin_anew: Callable[[str], None], why: str) -> None:
         """
-        Check that the proxy is right to give up on published messages that it has missed.
+        Check that the proxy cannot recover the Pub/Sub messages that it has missed.
 
-        Raises InvariantViolation if a server that the proxy can use still has those messages
-        (invariant I18 in docs/reference/invariants.md). Otherwise it calls *begin_anew*, which
+        Raise InvariantViolation if a server that the proxy can use still has those messages
+        (invariant I18 in docs/reference/invariants.md). Otherwise call *begin_anew*, which
         disconnects the subscribers of *account*.
         """
         after = account.feed.after

@@ -12,7 +12,8 @@ TURNS_SECONDS = (0.0, 0.0005, 0.003)
 """
 The possible durations of a *turn*, which is one iteration of the reactor's event loop.
 
-The longer a turn is, the more messages arrive before a call that was scheduled for the next turn.
+A callback that is scheduled for the next turn waits this long. So with longer turns, more messages
+can arrive before the callback runs.
 """
 
 
@@ -20,7 +21,7 @@ class DelayedCall:
     """A scheduled call, with the interface of Twisted's class of this name."""
 
     def __init__(self, clock: SimulatedClock, seconds: float, action: Callable[[], Any]) -> None:
-        """Call *action* in *seconds* on *clock*."""
+        """Schedule *action* to be called after a delay of *seconds*, as measured by *clock*."""
         self._clock, self._action = clock, action
         self._cancel: Callable[[], None] | None = clock.call_later(seconds, self._call)
 
@@ -46,7 +47,7 @@ class DelayedCall:
 
 @dataclass(eq=False)
 class Reactor:
-    """Schedules calls on *clock*. Each of its turns takes *turn_seconds*."""
+    """An event loop that schedules calls on *clock*. Each iteration takes *turn_seconds*."""
 
     clock: SimulatedClock
     turn_seconds: float
@@ -56,11 +57,11 @@ class Reactor:
         return self.clock.peek()
 
     def callLater(self, delay: float, action: Callable[..., Any], *arguments: Any) -> DelayedCall:
-        """Call *action* in the first turn after *delay* seconds."""
+        """Call *action* after *delay* seconds plus the duration of one event loop iteration."""
         return DelayedCall(self.clock, delay + self.turn_seconds, lambda: action(*arguments))
 
     def callFromThread(self, action: Callable[[], Any]) -> None:
-        """Call *action* in the next turn."""
+        """Call *action* in the next iteration of the event loop."""
         self.callLater(0, action)
 
     def addReader(self, worker: Any) -> None:
@@ -92,7 +93,7 @@ class Poll:
         self._is_reported = False
 
     def fileno(self) -> "Poll":
-        """Return itself."""
+        """Return this object, which stands in for a file descriptor."""
         return self
 
     def register(self, socket: Polled, _events: object) -> None:

@@ -49,7 +49,10 @@ class Connection:
     left: Moment | None = None
     """When the client closed the connection, or began to unsubscribe."""
     dropped: Moment | None = None
-    """When the server or proxy closed or refused the connection, unless the client left first."""
+    """
+    When the server or proxy closed or refused the connection. It stays None if the client closed
+    the connection first.
+    """
     is_orphaned: bool = False
     """Whether the connection's server process has ended, or stays cut off until the run ends."""
 
@@ -74,7 +77,7 @@ class RecordedCall:
 
     @property
     def is_transaction(self) -> bool:
-        """Whether its requests go from MULTI to EXEC."""
+        """Whether this is a MULTI ... EXEC transaction, rather than a single command."""
         return len(self.requests) > 1
 
 
@@ -82,7 +85,12 @@ class Record:
     """The connections of a run, each with its calls."""
 
     def __init__(self, seconds: Callable[[], float], links: Callable[[], int]) -> None:
-        """Get the time from *seconds*, and the number of committed log entries from *links*."""
+        """
+        Start an empty record.
+
+        The function *seconds* returns the current time. The function *links* returns how many
+        entries of the replicated log have been committed.
+        """
         self.connections: list[Connection] = []
         self._seconds, self._links, self._orders = seconds, links, count()
 

@@ -18,7 +18,7 @@ _FIRST_LINES = {
 
 
 class MalformedError(Exception):
-    """The bytes are no valid reply."""
+    """The received bytes are not a valid RESP reply."""
 
 
 @dataclass
@@ -36,7 +36,7 @@ class Typed:
 
 class Reader:
     """
-    Parses replies with the interface of hiredis' Reader.
+    A reply parser that has the same interface as hiredis' Reader.
 
     A bulk string becomes bytes (None if it is null), an integer an int, an array a list, and an
     error an Exception. Any other reply, including the null array, becomes a :class:`Typed`.

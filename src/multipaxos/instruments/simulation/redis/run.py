@@ -67,10 +67,15 @@ SERVED_SECONDS_MAX = 20.0
 SILENCE_SECONDS_MAX = 8.0
 """The time that an isolated server needs to notice its isolation and disconnect its clients."""
 SETTLE_SECONDS = 2.0
-"""The time that healthy servers need to serve blocked clients, or to put an element back."""
+"""
+The time that healthy servers are given to finish their work at the end of a run.
+
+They may have to serve blocked clients, or to put back an element that was popped for a client that
+has left.
+"""
 POLL_SECONDS = 0.05
 NOTICE_SECONDS = 0.001
-"""The latency of a *notice*, the message in which a server tells another its subscriber counts."""
+"""The latency of a *notice*, a message with which servers exchange their subscriber counts."""
 
 
 class RedisRun:
@@ -78,9 +83,10 @@ class RedisRun:
 
     def __init__(self, plan: RunPlan, nemesis: Nemesis) -> None:
         """
-        Prepare the run that *plan* describes, on the cluster of the fault injector *nemesis*.
+        Prepare the run that *plan* describes.
 
-        Call :meth:`start` and :meth:`finish` inside ``with self.surroundings.of_servers()``.
+        *nemesis* is the fault injector, and provides the simulated cluster. Call :meth:`start` and
+        :meth:`finish` inside ``with self.surroundings.of_servers()``.
         """
         self._plan, self._nemesis = plan, nemesis
         self._cluster = cluster = nemesis.cluster
@@ -96,7 +102,11 @@ class RedisRun:
         self._proxies: list[SimulatedProxy] = []
         self._restarts = Restarts(plan, nemesis, self._ports)
         self._forgotten = 0
-        """The highest log index up to which some server has forgotten which keys were written."""
+        """
+        The highest log index that any server has dropped from its history of written keys.
+
+        Such a server must assume that any key may have been written up to that index.
+        """
         limits = self.surroundings.limits
         self._excuses = Excuses(
             has_faults=plan.faults in HARD_LEVELS,
@@ -131,7 +141,12 @@ class RedisRun:
         return node.start
 
     def _plant(self, part: Any, *, is_proxy: bool) -> None:
-        """If the run tests a deliberate bug, put it into *part*: a server, or a proxy's Account."""
+        """
+        Inject the deliberate bug that this run tests, if there is one, into *part*.
+
+        *part* is a server or, if *is_proxy* is true, the object that forwards a proxy's requests.
+        A proxy bug is injected only into proxies, and any other bug only into servers.
+        """
         bug = self._plan.bug and find_bug(self._plan.bug)
         if bug and bug.plant and is_proxy == (bug.plan.get("focus") == "proxy"):
             bug.plant(part)
@@ -143,13 +158,17 @@ class RedisRun:
         self._orphan([server.uid])
 
     def delivered(self, envelope: Envelope) -> None:
-        """Tell the receiving server about *envelope*, and note if it may carry a snapshot."""
+        """
+        Tell the receiving server that *envelope* has arrived.
+
+        If the message may contain a snapshot, record that fact for the judge.
+        """
         self._excuses.has_snapshots |= isinstance(envelope.message, CatchUp | SnapshotPart)
         if node := self._ports[envelope.receiver].node:
             node.hear(envelope)
 
     def answered(self, answer: Answer) -> None:
-        """If *answer* says that a request's result is lost, record that request as excused."""
+        """If *answer* says that a request's result is lost, tell the judge to accept that loss."""
         outcome = answer.outcome
         is_lost = (
             outcome.result == TOO_LARGE
@@ -219,7 +238,11 @@ class RedisRun:
         return self._visitors.play(visit, endpoint, route, partial(self._spread_news, visit))
 
     def _spread_news(self, visit: Visit) -> None:
-        """Send the read command in ``visit.news``, if any, to all servers to detect stale reads."""
+        """
+        Send a read command to every server, to expose any server that returns stale data.
+
+        The command is ``visit.news``. If that is empty, nothing is sent.
+        """
         for port in self._ports.values() if visit.news else ():
             self._visit(port, "alone", [visit.news], visit.database)
 
@@ -242,14 +265,15 @@ class RedisRun:
         """
         Check that clients are served once the faults have ended (invariant I12).
 
-        The servers in *gone* stay cut off. The steps are:
+        *gone* names the servers that stay cut off from the rest of the cluster. The steps are:
 
-        1. Clients block and subscribe at every server and proxy, even at a server that is cut off
-           and has not noticed that yet.
+        1. Clients send blocking commands and subscriptions to every server and proxy. This includes
+           servers that are cut off and have not noticed it yet.
         2. Other clients push and publish, which must wake up the clients of step 1.
         3. Each server that is not cut off is asked for all its data.
 
-        Afterwards, the servers' size counters and the quota are checked.
+        Afterwards, check that the servers have counted the size of their data correctly, and have
+        enforced the limit on that size.
         """
         self._visitors.stop()
         endpoints: list[Endpoint] = [*self._ports.values(), *self._proxies]
@@ -303,7 +327,7 @@ class RedisRun:
         """
         Tell whether no more replies are due on the *connections*, by default on all connections.
 
-        A blocking command with a long timeout, or with none, may still be waiting.
+        No reply counts as due for a blocking command that has a long timeout or no timeout.
         """
         copy = self._copy()
         return all(
@@ -346,9 +370,10 @@ class RedisRun:
 
     def transcript(self, explanation: str = "") -> list[str]:
         """
-        Return a heading, and a line of text for each call that began before the faults ended.
+        Return a heading, followed by lines that show what the clients sent and received.
 
-        Later calls are included if *explanation*, the text of a violation, names their client.
+        Requests that were sent after the faults ended are left out, unless their client is named in
+        *explanation*. That argument is the message that describes why the run failed.
         """
         calls = (
             call

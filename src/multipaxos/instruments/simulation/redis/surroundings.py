@@ -47,7 +47,7 @@ WITH_USERS, WITH_AUDIT = 0.3, 0.2
 
 
 class Surroundings:
-    """The configuration, thresholds, wall clocks and random numbers of one run."""
+    """The configuration, lowered constants, wall clocks and random numbers that one run uses."""
 
     def __init__(self, plan: RunPlan, acting: Callable[[], str]) -> None:
         """
@@ -103,7 +103,11 @@ class Surroundings:
             LOGGER.disabled = was_disabled
 
     def of_judge(self) -> AbstractContextManager[None]:
-        """Return a context in which the judge's commands get the servers' random number."""
+        """
+        Return a context in which the judge uses the same fixed random number as the servers did.
+
+        That number decides the result of commands such as SPOP.
+        """
         secrets = SimpleNamespace(randbits=lambda _: self._draw)
         return substituted({"front_end.commands.own_commands.secrets": secrets})
 

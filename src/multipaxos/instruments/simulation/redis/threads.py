@@ -22,32 +22,33 @@ from multipaxos.runtime.scripting.runs import Batch, Run
 T = TypeVar("T")
 
 STEPS = (0, 0, 1, 3, 30)
-"""The choices for how often :func:`in_thread` yields before its pretended thread has ended."""
+"""How many times :func:`in_thread` yields before it returns. One value is picked at random."""
 SLOW_SECONDS = (0.01, 0.05, 0.3)
 """The choices for how long a slow script goes on after the server has stopped waiting for it."""
 LATE = 0.6
 """
-The share of slow scripts that call their Redis commands only just before they end.
+The fraction of slow scripts that are *late*: they call their Redis commands just before they end.
 
-These are called *late* scripts. The other slow scripts call their commands at the start. Only while
-a late script is running can another client's write change one of the script's keys.
+The other slow scripts call their commands at the start. Late scripts test the case in which
+another client writes to a script's key while the script is running.
 """
 FULL_BATCHES = 0.1
-"""The probability that a batch ends after a script, as if it had used up its time."""
+"""The probability, after each script, that the batch stops as if it had used up its time."""
 
 _executor = cache(Executor)
 """
-Returns a cached Lua executor, so that all simulations in this process share it.
+A function that returns a cached Lua executor, which all simulations in this process share.
 
-A Lua interpreter is slow to start. Sharing it is safe, because it keeps only compiled code.
+A Lua interpreter is slow to start. Sharing an executor is safe, because it keeps nothing but
+compiled code between scripts.
 """
 
 
 def in_thread(rng: Random, work: Callable[[], T]) -> Steps[Callable[[], T]]:
     """
-    Pretend to do *work* in a thread: yield as if waiting for that thread, and return *work*.
+    Pretend to run the function *work* in a thread, by yielding as if waiting for that thread.
 
-    The work is done when the caller calls the returned function.
+    The function is not called here. It is returned, and the caller calls it to get the result.
     """
     for _ in range(rng.choice(STEPS)):
         yield
@@ -58,7 +59,11 @@ class ScriptThreads(threads.Threads):
     """Runs scripts in real Lua, but without threads."""
 
     def __init__(self, value_bytes_max: int, clock: Scheduler, rng: Random, slow: float) -> None:
-        """Use timers on *clock* to end slow scripts. *slow* is their share of all scripts."""
+        """
+        Keep *clock*, whose timers will end the slow scripts.
+
+        *slow* is the fraction of all scripts that are slow.
+        """
         super().__init__(value_bytes_max)
         self._clock, self._rng, self._slow = clock, rng, slow
         self._running = 0
@@ -89,7 +94,7 @@ class ScriptThreads(threads.Threads):
         return self._slow > 0 and _draw(run, "slow") < self._slow
 
     def _end_later(self, run: Run, finish: Callable[[], None]) -> None:
-        """Count a thread as busy with *run* for one of the SLOW_SECONDS, and then call *finish*."""
+        """Count one thread as busy for a time picked from SLOW_SECONDS, and then call *finish*."""
 
         def end() -> None:
             self._running -= 1
@@ -101,10 +106,11 @@ class ScriptThreads(threads.Threads):
 
 def _draw(run: Run, trait: str) -> float:
     """
-    Return a number from 0 to 1 that looks random, but depends only on *run*'s scripts and *trait*.
+    Return a pseudo-random number from 0 to 1 that depends only on *trait* and on *run*'s scripts.
 
-    So a slow script is slow again when the server retries it, and also when a failing simulation is
-    repeated with fewer requests.
+    These numbers decide, for example, whether a script is slow. They are repeatable so that a slow
+    script stays slow when the server retries it, or when a failing simulation is repeated with
+    fewer requests.
     """
     return Random(f"{trait}/{run.task.steps!a}").random()
 

@@ -1,4 +1,4 @@
-"""The end of a simulated connection at a server or a proxy."""
+"""The server's or proxy's side of a simulated client connection."""
 
 from socket import MSG_PEEK
 from types import SimpleNamespace
@@ -32,13 +32,13 @@ class Listener(Protocol):
 
 class Transport:
     """
-    The end of a client's connection at a server or a proxy.
+    The server's or proxy's side of one client connection.
 
     It plays three roles:
 
-    - It receives the bytes from the client's pipe.
-    - It is the Twisted transport of the real connection code.
-    - It is a socket for the I/O worker, which serves simple commands without going through Twisted.
+    - It receives the bytes that the simulated client sends.
+    - It acts as the Twisted transport for the production code that handles the connection.
+    - It acts as a socket for the I/O worker, which serves simple commands without Twisted.
 
     Whatever is written reaches the client, even if the connection is aborted afterwards.
     """
@@ -49,7 +49,12 @@ class Transport:
         self.connection: Any = None
         """The Twisted protocol that serves the client."""
         self.poll: Poll | None = None
-        """The I/O worker's poll object while that worker reads this socket; otherwise None."""
+        """
+        The stand-in for ``select.epoll`` with which the I/O worker watches this socket.
+
+        The I/O worker serves simple commands without Twisted. While Twisted reads the socket, this
+        field is None.
+        """
         self.has_client_left = False
         self._unread = b""
         self._is_reading = True
@@ -110,13 +115,13 @@ class Transport:
     # -- writing -----------------------------------------------------------------------------------
 
     def send(self, data: bytes) -> int:
-        """Send *data*, or half of it to a slow reader. Return the number of bytes sent."""
+        """Send *data* (only half if the client is slow). Return the number of bytes sent."""
         count = len(data) // 2 if self.to_client.is_slow else len(data)
         self.to_client.send(data[:count])
         return count
 
     def write(self, data: bytes) -> None:
-        """Send *data*. If the client reads slowly, the buffer is full for a moment."""
+        """Send *data*. If the client reads slowly, briefly pretend that the send buffer is full."""
         self.to_client.send(data)
         if self.to_client.is_slow and self._producer and not self.dataBuffer:
             self.dataBuffer = data

@@ -21,7 +21,11 @@ from multipaxos.instruments.simulation.workloads.redis.declared import Words
 from multipaxos.instruments.simulation.workloads.redis.visits import Visit
 
 QUESTIONS_SECONDS = 0.3
-"""How long the client of a question stays connected. Some commands never stop replying."""
+"""
+How long a client stays connected for a *question* (a visit with commands such as INFO).
+
+The client leaves after this fixed time, because some commands never stop sending replies.
+"""
 
 
 class Visitors:
@@ -31,7 +35,12 @@ class Visitors:
         """Keep what the clients see in *record*."""
         self._record, self._time, self._seed = record, time, seed
         self._idle: dict[tuple[Route, bool], list[RedisClient]] = {}
-        """The idle clients, by route and by whether their visits were planned before the run."""
+        """
+        The pools of idle clients.
+
+        The key is the route (where a client connects, and with which settings), and a flag that
+        is true for clients whose visits were scheduled before the simulation began.
+        """
         self._count = 0
         self._visits: list[_ActiveVisit] = []
 
@@ -46,8 +55,9 @@ class Visitors:
         """
         Begin *visit*, and return its connection.
 
-        *on_news* is called each time that a group of pipelined requests has all its replies. The
-        call is skipped if the last request only repeats the previous one and gets the same reply.
+        The callback *on_news* runs each time that the client has received all replies to a group
+        of pipelined requests. It does not run if the client's last two requests were identical and
+        got identical replies.
         """
         idle = self._idle.setdefault((route, visit.is_scheduled), [])
         idle[:] = [client for client in idle if client.is_connected]
@@ -65,8 +75,8 @@ class Visitors:
         # Seed the client's random behaviour from this visit alone, so that it stays the same when
         # other visits are removed to shrink a failing run.
         rng = Random(f"{self._seed}/client/{visit.number}/{route}")
-        # An unplanned visit may be a read that tests for stale data. It needs the lowest latency,
-        # to arrive before a lagging server catches up.
+        # Give the lowest latency to visits that were not scheduled in advance. Such a visit may be
+        # a read that tests for stale data, and must arrive before a lagging server catches up.
         is_near = not visit.is_scheduled
         return RedisClient(connection, endpoint, self._record, self._time, rng, is_near=is_near)
 
@@ -125,7 +135,8 @@ class _ActiveVisit:
         """
         Close the connection, unless the visit is done and its client is back in the pool.
 
-        A subscriber unsubscribes first if the ``pause_seconds`` of its visit are not zero.
+        Some subscribers unsubscribe before they close: those whose ``visit.pause_seconds`` is not
+        zero. The others just disconnect.
         """
         visit, connection = self.visit, self.client.connection
         has_sent = any(call.requests == visit.rounds[0] for call in connection.calls)

@@ -1,6 +1,6 @@
 """
 The servers of a simulated cluster.
 
-``SimulatedCluster`` inherits from the classes in ``assembly`` and ``processes``. The other modules
-hold their parts.
+The modules ``assembly`` and ``processes`` define the base classes of ``SimulatedCluster``. The
+other modules define the components that those base classes use.
 """

@@ -15,7 +15,11 @@ from multipaxos.machines.charter import Charter
 Configuration: TypeAlias = Mapping[PeerID, str]
 """The peer address of each server that a configuration file lists."""
 Ask: TypeAlias = Callable[[PeerID], None]
-"""A function that makes a server ask an unknown sender for its position in the replicated log."""
+"""
+A function that a server calls when it gets a message from a peer that it does not know.
+
+The function asks that peer how far the peer has got in the replicated log.
+"""
 
 
 class Messenger(Protocol):
@@ -38,7 +42,8 @@ class Addresses:
     """
     The servers' addresses and configuration files, and the packets between their messengers.
 
-    Without *make_messenger*, envelopes travel as they are, and addresses make no difference.
+    If the argument *make_messenger* is None, the servers have no messengers. Messages are then
+    delivered without being encoded, and the addresses are ignored.
     """
 
     def __init__(
@@ -47,7 +52,11 @@ class Addresses:
         founders: Sequence[PeerID],
         make_messenger: MessengerFactory | None = None,
     ) -> None:
-        """Give each server an address, and a file that lists the *founders* and itself."""
+        """
+        Give each server in *uids* an address and a configuration file.
+
+        A server's file lists that server and the *founders*, the cluster's original members.
+        """
         self.are_real = make_messenger is not None
         self.where: dict[PeerID, str] = {}
         """Each server's actual address."""
@@ -77,9 +86,10 @@ class Addresses:
 
     def connect(self, replica: BaseReplicatedValue, ask: Ask) -> Callable[[Charter], None]:
         """
-        Give the new process of *replica* a messenger.
+        Create a messenger for a server process that is starting.
 
-        Return the function through which the process reports changes of the member list to it.
+        *replica* is the object that runs the consensus protocol in that process. Return a function
+        that tells the messenger about changes to the cluster's member list.
         """
         if self._make_messenger is None:
             return lambda _charter: None

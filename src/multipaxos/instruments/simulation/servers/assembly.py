@@ -98,13 +98,18 @@ class ClusterAssembly(ABC):
         The *founders* (by default, all servers) are listed in every server's configuration. Any
         other server knows only the founders and itself, and may be added as a member later.
 
-        If *founded* is true, link 0 is already on the founders' disks, and the state machine begins
-        at *first_version*, by default the newest. If *inherited* is true as well, link 0 looks as
-        if an older release had written it, so the chain does not know its members yet.
+        If *founded* is true, link 0 is already on the founders' disks. The state machine's version
+        is then *first_version*, by default the newest. If *inherited* is true as well, link 0 looks
+        as if an older release had written it, so the chain does not know its members yet.
 
-        All servers share *replica_class* and *settings*, except those in *equipment*. A *tolerant*
-        cluster records violations and keeps running, to show their consequences. With
-        *messengers*, messages pass through a real codec and address book.
+        Servers use *replica_class* and *settings*, unless *equipment* gives them a class and
+        settings of their own.
+
+        If *tolerant* is true, a violated invariant is recorded instead of raised. The cluster keeps
+        running, to show the consequences.
+
+        If the factory *messengers* is given, messages pass through a real server's code for
+        encoding them and for looking up addresses.
         """
         self.uids = tuple(servers)
         self.founders = self.uids if founders is None else tuple(founders)
@@ -121,8 +126,9 @@ class ClusterAssembly(ABC):
         self.traced = traced
         self.tags_first_seen: dict[str, float] = {}
         """
-        For each link's *tag* (its short id), the true time at which a server first sent or saved
-        it.
+        The true time at which each link was first sent or saved by any server.
+
+        The key is the link's *tag*, a short id.
         """
         self.disks = disks
         self.acting = self.uids[0]
@@ -148,10 +154,12 @@ class ClusterAssembly(ABC):
             },
         )
         self.calls: dict[RequestID, ClientCall] = {}
-        """All calls of clients so far."""
+        """All requests that simulated clients have made so far, by request id."""
         self.own_calls: dict[RequestID, ClientCall] = {}
         """
-        The requests that a server or proxy has submitted, as opposed to those in :attr:`calls`.
+        The requests that a server or a proxy has created and submitted, by request id.
+
+        Requests that simulated clients create directly are in :attr:`calls`.
         """
         self.servers = {
             uid: self._build_server(uid, (rates or {}).get(uid, 1.0)) for uid in servers
@@ -169,10 +177,14 @@ class ClusterAssembly(ABC):
             ),
             self._chosen,
         )
-        """The chains that the servers have, each with its checkers."""
+        """All chains in this simulation (usually one), each with its own invariant checkers."""
         self.tolerant = tolerant
         self.violations: dict[tuple[str, int | None], InvariantViolation] = {}
-        """In a tolerant cluster, the first violation of each invariant at each link."""
+        """
+        The first violation of each invariant at each link.
+
+        This is filled only if :attr:`tolerant` is true. Otherwise, a violation is raised at once.
+        """
         self.network = SimulatedNetwork(
             self.time,
             seed=f"{seed}/network",
@@ -182,8 +194,8 @@ class ClusterAssembly(ABC):
         )
         self.manual = ManualNetwork(self.network, self.transmissions.number)
         for uid in self.uids:
-            # Tell the checkers how each server chooses its quorums, even if it starts late: they
-            # need the quorums of all servers to decide whether a value is chosen.
+            # Tell the invariant checkers now how this server chooses its quorums, without waiting
+            # for it to start. They need every server's quorums to decide whether a value is chosen.
             self.invariants.quorums.choose(uid, choice)
         self.is_manual = manual
         self.is_founded = founded
@@ -192,7 +204,7 @@ class ClusterAssembly(ABC):
 
     @property
     def invariants(self) -> Invariants:
-        """The checkers of the current chain."""
+        """The invariant checkers of the chain that the cluster currently uses."""
         return self.chains.current.invariants
 
     @property
@@ -255,16 +267,17 @@ class ClusterAssembly(ABC):
 
     def _formed_at(self, link: Link) -> float:
         """
-        Return the earliest true time at which a server may have built *link* in advance.
+        Return the earliest true time at which a server may have built *link*.
 
-        A link may be built before the previous link is chosen. The result is infinity if no such
-        time is known.
+        This matters because a link may be built before the previous link is chosen. If the time is
+        unknown, return infinity.
         """
         updates = updates_in(link)
         if not (updates and all(is_effects(update.command) for update in updates)):
             return self.tags_first_seen.get(tag_of(link), inf)
-        # The link of a slow script carries the time at which the script began. The script began
-        # after it was requested, so use the time of the request as the lower bound.
+        # This link holds the writes of slow Lua scripts, and its timestamp is from when a script
+        # began. A script begins only after it is requested, so use the time of the request as the
+        # lower bound.
         calls = (self.own_calls.get(update.request_id) for update in updates)
         return max(call.called_at if call else inf for call in calls)
 
@@ -273,7 +286,7 @@ class ClusterAssembly(ABC):
         return tuple(self.addresses.configurations[uid])
 
     def class_of(self, uid: PeerID) -> type[BaseReplicatedValue]:
-        """Return the class of the protocol object that *uid* is started with."""
+        """Return the class that implements the consensus protocol on the server *uid*."""
         equipment = self.equipment.get(uid)
         return self.replica_class if equipment is None else equipment.replica_class
 

@@ -1,9 +1,10 @@
 """
 Checks that catch a wrong state when it arises, before it does harm.
 
-Most wrong states do no visible harm. For example, a miscounted vote may never complete a quorum. A
-random run would need luck once to reach the wrong state, and again to see it do harm. So random
-runs use these checks. Hand-written scenarios do not, because their purpose is to show the harm.
+Most wrong states do no visible harm. For example, a miscounted vote may never complete a quorum.
+Without these checks, a random simulation would have to be lucky twice: first to reach the wrong
+state, and then to see it do harm. So random simulations use these checks. Hand-written scenarios do
+not, because their purpose is to show the harm.
 
 The *chain* is the cluster's replicated log, and a *link* is one numbered entry of it. *True time*
 is the simulator's own time, as opposed to a drifting clock's. Codes such as I14 name the invariants
@@ -38,10 +39,11 @@ _FOREIGN_LEASE = Timer.FOREIGN_LEASE
 @dataclass(eq=False)
 class Audit:
     """
-    Compares the internal state and the messages of *servers* with what is true.
+    Compares the servers' internal state and messages with what has really happened.
 
-    The truth comes from the checkers of *chains*. *now* returns the true time, from which the
-    servers' clocks drift by at most *rate_error*.
+    *chains* holds the invariant checkers of each replicated log, which record what has happened.
+    *now* is a function that returns the simulator's exact time. *rate_error* is the largest
+    fraction by which a server's clock may run fast or slow.
     """
 
     chains: Chains
@@ -93,7 +95,7 @@ class Audit:
 
     def trusts(self, server: SimulatedServer) -> None:
         """
-        Check against the specification that *server* may rely on its lease as leader.
+        Check that the formal specification allows *server* to rely on its lease as leader.
 
         This checks invariant I14 in docs/reference/invariants.md.
         """
@@ -105,12 +107,13 @@ class Audit:
 
     def watch_learner(self, replica: BaseReplicatedValue) -> None:
         """
-        Make *replica* tell the checkers about each Paxos Accepted message that it counts.
+        Make *replica* report each Paxos Accepted message that it counts as a vote.
 
-        This checks invariant I2 in docs/reference/invariants.md.
+        The invariant checkers then verify that the vote counts for the value that was really
+        proposed (invariant I2 in docs/reference/invariants.md).
         """
-        # All servers share one audited class, because Python runs code faster if it always meets
-        # the same class.
+        # Create the subclass that reports the votes only once, and share it among the servers.
+        # Python runs code faster if the objects that it handles all have the same class.
         if replica.roles not in self._audited_roles:
             self._audited_roles[replica.roles] = self._audited(replica.roles)
         replica.roles = replica.paxos.__class__ = self._audited_roles[replica.roles]
@@ -130,9 +133,9 @@ class Audit:
 
     def sent(self, envelope: Envelope) -> None:
         """
-        Check that the message in *envelope* is true, and that its receiver is allowed to get it.
+        Check that the message's claims are true, and that its receiver is allowed to get it.
 
-        These are the invariants I7, I9, I14 and I20.
+        This checks invariants I7, I9, I14 and I20 in docs/reference/invariants.md.
         """
         if envelope.decided_by is not None:
             hint = envelope.chain_id, envelope.instance, envelope.decided_by
@@ -174,12 +177,13 @@ class Audit:
 
     def after_event(self, server: SimulatedServer) -> None:
         """
-        Check that *server* will back no other leader while the leader's lease lasts.
+        Check that the follower *server* respects the leader's lease for long enough.
 
-        This checks invariant I10 in docs/reference/invariants.md.
+        As long as the leader relies on that lease, the follower must not support another leader.
+        This is invariant I10 in docs/reference/invariants.md.
         """
-        # If an event's save runs in the background, the event sets its timers only when the save
-        # ends. So it is too early to check them.
+        # Skip the check while the server is saving to disk in the background. The server sets its
+        # timers only when the save ends, so it is too early to check them.
         driver = server.driver
         if driver is None or driver.is_saving or driver.is_starting:
             return
@@ -188,7 +192,8 @@ class Audit:
         if seen == server.lease_seen or bid is None or bid.uid == server.uid:
             return
         master = self.servers[bid.uid]
-        # A stalled server is in the middle of an event, and has not set its timers yet.
+        # Skip the check if the leader is down or stalled. A stalled server is paused in the middle
+        # of an event, and has not set its timers yet.
         if master.driver is None or master.stalled:
             return
         replica = master.driver.replica

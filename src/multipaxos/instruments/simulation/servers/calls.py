@@ -1,5 +1,5 @@
 """
-The calls of simulated clients, and the real server code through which they enter a server.
+The requests (*calls*) that simulated clients make, and the real server code that receives them.
 
 The *chain* is the cluster's replicated log, and a *link* is one numbered entry of it. *True time*
 is the simulator's own time, as opposed to a drifting clock's.
@@ -56,8 +56,9 @@ class SimulatedRequests(Requests):
     """
     The real server's code for submitting requests, running on a simulated *clock*.
 
-    *name* identifies the server process. *on_call* and *on_return* are called for each request and
-    its outcome. That includes the requests that the server makes itself, for long reads.
+    *name* identifies the server process. *on_call* is called with each request, and *on_return*
+    with each outcome. They also see the requests that the server creates itself, which it needs to
+    serve long-running reads.
 
     If *gathers* is true, requests that arrive at the same instant are handled in one batch, as they
     are in one iteration of a real server's event loop.
@@ -73,7 +74,7 @@ class SimulatedRequests(Requests):
         on_call: Callable[[RequestID, Command], None],
         on_return: Callable[[RequestID, Outcome], None],
     ) -> None:
-        """Serve *replica*."""
+        """Prepare to submit requests to *replica*, the object that runs the consensus protocol."""
         self.name, self.gathers = name, gathers
         self.reactor: Any = SimpleNamespace(
             seconds=clock.peek,
@@ -97,8 +98,9 @@ class SimulatedRequests(Requests):
         """
         Submit *call* to the server.
 
-        If :attr:`gathers` is true, half of the calls wait to be batched with others from the same
-        instant. All other calls are passed on at once, as a real server's I/O worker would do.
+        Normally the call is passed on at once, as a real server's fast path for simple commands
+        would do. But if :attr:`gathers` is true, half of the calls wait, so that calls from the
+        same instant form one batch.
         """
         is_worker = (call.request_id.sequence + len(call.tried)) % 2 == 0
         self.submit(call.request_id, call.command, lambda _outcome: None, since=call.since)

@@ -59,14 +59,25 @@ class Chains:
         self.known: dict[str, Chain] = {}
         """All chains that have been founded, by name."""
         self.current = self._newest = self._new_chain()
-        """The cluster's own chain, as opposed to a stray one or one that was given up."""
+        """
+        The chain that the cluster uses now.
+
+        Any other chain has been replaced in a recovery or restore, is about to replace this one, or
+        was founded separately by servers that had lost their state.
+        """
         self._unfounded = dict.fromkeys(uids, self.current)
         """
-        For each server that knows no chain yet, the chain whose checkers count its Paxos votes.
+        The chain that each server would help to found, by the server's uid.
+
+        While a server has no chain yet, its Paxos votes are reported to this chain's checkers.
         """
 
     def of(self, uid: PeerID, chain_id: str) -> Chain:
-        """Return the chain named *chain_id*, or else the chain that *uid* may be founding."""
+        """
+        Return the chain named *chain_id*.
+
+        If no chain has that name, return the chain that the server *uid* would help to found.
+        """
         return self.known.get(chain_id) or self._unfounded[uid]
 
     def founded(self, chain: Chain, founding: Founding) -> None:
@@ -77,10 +88,10 @@ class Chains:
 
     def on_disk(self, uid: PeerID, state: DurableState | None) -> Chain:
         """
-        Return the chain of the *state* that *uid* has saved.
+        Return the chain that *state* belongs to. *state* is what the server *uid* has on its disk.
 
-        If that chain is a successor that began later than the current chain, it becomes the current
-        chain.
+        If a recovery or restore created that chain, and it is newer than :attr:`current`, it
+        becomes the current chain.
         """
         chain = self.of(uid, "" if state is None else state.chain_id)
         if chain.branch is not None and chain.name and chain.branch.at > _began(self.current):
@@ -89,13 +100,17 @@ class Chains:
         return chain
 
     def expect_founding(self, uids: Iterable[PeerID]) -> None:
-        """Expect *uids* to found another chain, and count their votes on link 0 separately."""
+        """
+        Prepare for the servers *uids* to found a new chain.
+
+        Their votes on its link 0 are counted separately from the votes in the existing chains.
+        """
         if self._newest.name:
             self._newest = self._new_chain()
         self._unfounded.update(dict.fromkeys(uids, self._newest))
 
     def expect_restore(self, backup: Backup, branch: Branch) -> None:
-        """Expect all servers to found a chain with *backup*."""
+        """Prepare for a restore, in which all servers found a new chain from *backup*."""
         chain = self._newest = self._successor(branch)
         model = chain.invariants.applied.model
         model.backup, model.backup_at = backup.snapshot, backup.instance
@@ -109,7 +124,8 @@ class Chains:
         chain.invariants.votes.chosen.update(
             {number: link for number, link in before.chosen.items() if number < branch.instance}
         )
-        # The state comes from the checkers' own model, so a recovery that damages it is noticed.
+        # Take the expected data from the checkers' model of the old chain, not from *snapshot*.
+        # That way, the checkers notice if the recovery has damaged the data.
         kept = before.applied.model.prefix(branch.instance)
         chain.invariants.applied.model.begin_at(
             first, replace(snapshot, value=kept.value, time=kept.time)
@@ -117,11 +133,13 @@ class Chains:
 
     def keeps(self, chain: Chain, link: int, at: float) -> bool:
         """
-        Tell whether an answer that a client got about *link* of *chain* is still valid.
+        Tell whether an answer that a client got at the time *at* is still valid.
 
-        *at* is the time of the answer. The answer is invalid if a recovery or a restore has
-        discarded that link, or had already replaced *chain* by that time. It is also invalid if
-        *chain* is a stray chain.
+        The answer came from link number *link* of *chain*. It is invalid in three cases:
+
+        - A recovery or a restore has discarded that link.
+        - A recovery or a restore had already replaced *chain* at the time of the answer.
+        - *chain* is neither the cluster's current chain nor one of its predecessors.
         """
         heir = self.current
         while heir is not chain:

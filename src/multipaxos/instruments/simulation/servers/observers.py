@@ -1,5 +1,5 @@
 """
-Observers of a simulated server, which record its trace and when it first proposes a link.
+Observers that record a simulated server's trace, and the time at which each link is first proposed.
 
 A *link* is one numbered entry of the cluster's replicated log. *True time* is the simulator's own
 time, as opposed to a drifting clock's.
@@ -36,7 +36,7 @@ class TagWatch:
             self._note(envelope.message.value)
 
     def saved(self, outbox: Outbox) -> None:
-        """Note the tag of each link that the server has accepted in the saved state."""
+        """Note the tags (short ids) of the links that this save records as accepted."""
         assert outbox.save is not None
         state = outbox.save.state
         for link in (state.acceptor.accepted_value, *(vote.value for vote in state.early_votes)):
@@ -72,10 +72,10 @@ class Transmissions:
 
 
 class NumberingObserver(TraceObserver):
-    """A server's trace in which each message carries its *number*."""
+    """Records a server's trace, and adds an identifying number to each message in it."""
 
     def __init__(self, *arguments: Any, number: Callable[[Envelope], int], **options: Any) -> None:
-        """Take the numbers from a function that all servers share."""
+        """Keep *number*, the function that numbers the messages. All servers share it."""
         super().__init__(*arguments, **options)
         self._number = number
 

@@ -1,10 +1,10 @@
 """
 The servers of a simulated cluster, as processes: they start, handle events, stall, and end.
 
-To *stall* is to pause in the middle of an event. The *replica* is a server's protocol object, and
-its *driver* performs the saves and sends that the replica asks for. The *chain* is the cluster's
-replicated log. Servers without a state *found* a new one. Codes such as I14 name the invariants in
-docs/reference/invariants.md.
+To *stall* is to pause in the middle of an event. The *replica* is the object that runs a server's
+consensus protocol, and its *driver* performs the saves and sends that the replica asks for. The
+*chain* is the cluster's replicated log. To *found* a chain is to create one, which servers do if
+they have no saved state. Codes such as I14 name the invariants in docs/reference/invariants.md.
 """
 
 from collections.abc import Callable
@@ -51,7 +51,11 @@ class Process:
     replica: BaseReplicatedValue
     storage: Storage
     make_driver: Callable[[Host], Driver]
-    """Returns a driver for the given host, with the simulated disk, network and clock."""
+    """
+    A function that builds a driver with the simulated disk, network and clock.
+
+    Its argument, the ``Host``, holds the callbacks through which the driver reports to the server.
+    """
     on_call: Callable[[RequestID, Command], None]
     """Reports a request to the checkers."""
     on_return: Callable[[RequestID, Outcome], None]
@@ -62,30 +66,29 @@ class Processes(ClusterAssembly):
     """The servers as processes: they start, handle events, stall, and end."""
 
     def __init__(self, *arguments: Any, audited: bool = False, **options: Any) -> None:
-        """Build the cluster; an *audited* one also gets the checks of :class:`Audit`."""
+        """Build the cluster. If *audited* is true, also check the servers' internal state."""
         super().__init__(*arguments, **options)
         self.expects_stray_chains = self.has_real_requests = self.gathers_requests = False
         """
+        Three switches, all off by default.
+
         *expects_stray_chains* allows servers to found a second, unrelated chain.
 
-        *has_real_requests* makes clients' calls pass through a real server's request code.
-        Otherwise they go straight to the driver, as hand-written scenarios expect.
+        *has_real_requests* makes clients' requests pass through the code that handles them in a
+        real server. Otherwise they go straight to the driver, as hand-written scenarios expect.
 
-        *gathers_requests* makes a server handle calls from the same instant in one batch.
-
-        With *has_real_requests*, clients' calls pass through a real server's request code;
-        otherwise they go straight to the driver, as scenarios expect. With *gathers_requests*,
-        calls that arrive at the same instant are handled in one batch.
+        *gathers_requests* makes a server handle requests from the same instant in one batch.
         """
         self.build_service: Callable[[Process], Action] = self._build_plain_service
         """
-        Builds the code around the replica for each new process, and returns a function that starts
-        that code.
+        The function that builds the driver and the request handling for each new process.
+
+        It returns another function, which starts what was built.
         """
         rate_error = self.settings.clock_rate_error
         audit = Audit(self.chains, self.servers, lambda: self.time.now, rate_error)
         self.audit = audit if audited else None
-        """The checks of the servers' internal state, if the cluster is audited."""
+        """The checks of the servers' internal state; None unless *audited* was true."""
 
     def start(self, *uids: PeerID) -> None:
         """Start those of *uids* (by default, all) that are down and not disabled by an operator."""
@@ -110,7 +113,11 @@ class Processes(ClusterAssembly):
         server.gate.run(partial(server.driver.run, server.replica.hand_over, successor))
 
     def stop(self, uid: PeerID) -> None:
-        """End the process of *uid* between two events, after any save in the background."""
+        """
+        End the process of *uid* cleanly, between two events.
+
+        If the process is saving in the background, that save is completed first.
+        """
         server = self.servers[uid]
         driver = server.driver
 
@@ -158,7 +165,7 @@ class Processes(ClusterAssembly):
         return [server for server in self.servers.values() if server.up]
 
     def enabled(self) -> list[PeerID]:
-        """Return the servers that no operator keeps down."""
+        """Return the servers that have not been disabled by an operator."""
         return [uid for uid, server in self.servers.items() if server.is_enabled]
 
     def chain_of(self, server: SimulatedServer) -> Chain:
@@ -170,7 +177,11 @@ class Processes(ClusterAssembly):
         return [server.uid for server in self.servers.values() if server.trusts_lease]
 
     def send(self, envelope: Envelope) -> None:
-        """Put *envelope* on the simulated or the manual network. All servers send this way."""
+        """
+        Send *envelope* over the simulated network. All servers send their messages this way.
+
+        If :attr:`is_manual` is true, the message is held until it is delivered explicitly.
+        """
         rollback = self.servers[envelope.sender].disk.rollback
         if rollback and not rollback.is_caught and type(envelope.message) is not WhereAreYou:
             rollback.has_run = True
@@ -209,8 +220,8 @@ class Processes(ClusterAssembly):
             observer.saved(survived)
         equipment = self.equipment.get(server.uid) or Equipment(self.replica_class, self.settings)
         kind: Any = equipment.replica_class
-        # Slots make a run faster. But a custom driver class may read vars() of the replica, which
-        # slots would leave empty.
+        # Add __slots__ to the replica's class for speed, but only with the standard driver. A
+        # custom driver class may read vars() of the replica, which slots would leave empty.
         if self.has_real_requests and self.driver_class is Driver:
             kind = with_slots(kind)
         replica = kind(
@@ -245,7 +256,11 @@ class Processes(ClusterAssembly):
         server.gate.run(start)
 
     def _build_plain_service(self, process: Process) -> Action:
-        """Give *process* a driver, and a real server's request code if the run uses that."""
+        """
+        Build the driver for *process*, and return the function that starts the driver.
+
+        If :attr:`has_real_requests` is true, also build a real server's request handling.
+        """
         server = process.server
         host = Host(
             on_answer=lambda answer: process.on_return(answer.request_id, answer.outcome),
@@ -309,13 +324,13 @@ class Processes(ClusterAssembly):
         )
         is_first = self.is_founded and server.starts == 1 and not server.disk.life
         if is_first and not self.addresses.are_real:
-            # The run pretends that the cluster is already at work, so this is no real start, and
-            # the disk need not be suspected of being an old copy.
+            # The simulation pretends that the cluster was already running. So this first start is
+            # not a real one, and the server need not check whether its disk is an outdated copy.
             alarm.suspect = None
         return alarm
 
     def _observer_of(self, server: SimulatedServer) -> Observers:
-        """Return the observer of a new process, which reports to the checkers of its chain."""
+        """Return an observer that reports a new process's actions to the trace and the checkers."""
         uid, on_disk = server.uid, self.chains.on_disk
         check = on_disk(uid, server.disk.state).invariants.observer(uid)
 
@@ -330,7 +345,7 @@ class Processes(ClusterAssembly):
             else:
                 check.cluster = on_disk(uid, state).invariants
                 check.saved(outbox)
-                # Look up the chain again: a vote in this very save may have founded it.
+                # Look up the chain again, because a vote in this save may have just created it.
                 on_disk(uid, state)
             if self.audit is not None:
                 self.audit.saved(server, outbox)
@@ -353,12 +368,17 @@ class Processes(ClusterAssembly):
             timer_set=server.note_timer,
             delivered=check_delivered,
         )
-        # The trace is written before a check runs, so that it includes the event that fails.
+        # Put the trace before the checks, so that it also records an event that fails a check.
         traces = (server.trace,) if server.trace.sinks else ()
         return Observers(*traces, *others, checks)
 
     def _expect_stray_chain(self, uid: PeerID) -> None:
-        """Allow a second chain if all servers in the configuration of *uid* lack a state."""
+        """
+        Prepare the checkers for a second, unrelated chain, if the server *uid* could create one.
+
+        It could if none of the servers in its configuration has any saved state. This does nothing
+        unless :attr:`expects_stray_chains` is true.
+        """
         if not self.expects_stray_chains:
             return
         states = {each: server.disk.state for each, server in self.servers.items()}
@@ -402,9 +422,9 @@ class Processes(ClusterAssembly):
 
     def _check_readable(self, server: SimulatedServer) -> None:
         """
-        Check that *server* has applied only chosen entries while it saves in the background.
+        Check that every log entry that *server* has applied was chosen by Paxos (invariant I7).
 
-        Clients can read its state during such a save (invariant I7).
+        This is called during a background save, because clients can read the server's state then.
         """
         saved, replica = server.disk.state, server.replica
         if saved is not None and saved.founding and saved.chain_id == replica.chain_id:
@@ -491,7 +511,7 @@ class Processes(ClusterAssembly):
         return True
 
     def _read_mail(self, server: SimulatedServer) -> None:
-        """Deliver in one batch the messages that wait for *server*, as after a pause."""
+        """Deliver all messages that are queued for *server* in one batch."""
         mail, server.mail = server.mail, []
         assert server.driver is not None, "a process that ended has no mail"
         if self.addresses.are_real:

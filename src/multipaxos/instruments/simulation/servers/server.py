@@ -1,8 +1,8 @@
 """
 One server of a simulated cluster.
 
-The *replica* is its protocol object, and its *driver* performs the saves and sends that the replica
-asks for. An *outbox* holds those effects for one event.
+The *replica* is the object that runs the server's consensus protocol. The *driver* performs the
+saves and sends that the replica asks for. An *outbox* holds the saves and sends of one event.
 """
 
 from collections.abc import Callable
@@ -45,7 +45,7 @@ class SimulatedWorker:
     """The save that was begun, and not yet performed."""
 
     def begin(self, save: Callable[[], float], on_done: Callable[[], None]) -> None:
-        """Call *on_done* when the disk has had time for *save*."""
+        """Keep *save* for :meth:`wait` to run, and call *on_done* after ``disk.save_seconds``."""
         self._save = save
         self.clock.call_later(self.disk.save_seconds, on_done)
 
@@ -75,11 +75,15 @@ class SimulatedServer:
     is_enabled: bool = True
     """False while an operator keeps the server down."""
     backup: Backup | None = None
-    """A backup from which the server is to start a new cluster, in a restore."""
+    """During a restore, the backup from which this server must create the new cluster."""
     driver: Driver | None = None
     """The driver of the running process; None while the server is down."""
     requests: SimulatedRequests | None = None
-    """The real server's request code in front of the driver, in a random run."""
+    """
+    The real server code that takes clients' requests and passes them to the driver.
+
+    It is None if the server is down, or if the simulation submits requests in another way.
+    """
     halted: str | None = None
     """Why the server has stopped itself; None if it has not."""
     stalled: bool = False
@@ -88,7 +92,11 @@ class SimulatedServer:
     timers: dict[Timer, int] = field(default_factory=dict)
     """For each timer, the serial number that the clock gave it when it was last set."""
     lease_seen: object = None
-    """The server's state when its lease was last checked, so that unchanged states are skipped."""
+    """
+    The lease-related state that this server had at the last check of the leader's lease.
+
+    The check is skipped as long as that state stays the same.
+    """
     mail: list[Envelope] = field(default_factory=list)
     """The messages that arrived during a pause."""
 
@@ -116,7 +124,7 @@ class SimulatedServer:
 
     @property
     def trusts_lease(self) -> bool:
-        """Whether it believes, by its own clock, that it has the leader's lease for local reads."""
+        """Whether this server holds the leader's lease, judging by its own clock."""
         driver = self.driver
         return (
             driver is not None
@@ -125,24 +133,33 @@ class SimulatedServer:
         )
 
     def true_seconds_left(self, timer: Timer) -> float:
-        """Return the simulated seconds until *timer* fires, given clock drift; 0 if it is off."""
+        """
+        Return the seconds until *timer* fires, or 0 if it is not set.
+
+        The result is in the simulator's exact time, not in that of the server's drifting clock.
+        """
         assert self.driver is not None, f"{self.uid} is down"
         return max(0.0, self.driver.seconds_left(timer)) / self.clock.rate
 
     def ask_where(self, uid: PeerID) -> None:
-        """Ask the unknown sender *uid* for its position in the log. This server must be up."""
+        """
+        Ask the peer *uid* how far it has got in the replicated log. This server must be up.
+
+        This is used when a message arrives from a peer that this server does not know.
+        """
         assert self.driver is not None, f"{self.uid} is down"
         self.driver.run(self.driver.replica.ask_where, uid)
 
     def note_timer(self, timer: Timer, _seconds: float) -> None:
-        """Note that the call that was last scheduled on the clock belongs to *timer*."""
+        """Record the serial number that the clock has just assigned to *timer*."""
         self.timers[timer] = self.clock.last_call
 
     def note_outboxes(self) -> None:
         """
-        Make the process tell its disk which outbox each save belongs to.
+        Make the process tell its simulated disk which outbox each save belongs to.
 
-        A save that a crash interrupts may still reach the disk. The observers then need its outbox.
+        A save that a crash interrupts may still reach the disk. The outbox is then needed to report
+        that save to the simulation's observers when the server restarts.
         """
         driver, disk = self.driver, self.disk
         if driver is None:

@@ -1,9 +1,10 @@
 """
-Adds ``__slots__`` to the protocol objects of a long run, which makes the run about 5 % quicker.
+Speeds up long simulations by about 5 %, by adding ``__slots__`` to the servers' protocol objects.
 
-Python caches method lookups well only for objects with up to 30 attributes in their ``__dict__``,
-and the protocol objects have more. Their mixins (the *strategies*) cannot declare slots themselves,
-because the model checker copies the objects through ``vars()``.
+A protocol object runs the consensus protocol, and its class is built from mixins called
+*strategies*. Python caches method lookups well only for objects with up to 30 attributes in their
+``__dict__``, and a protocol object has more. The strategies cannot declare slots themselves,
+because the project's model checker copies protocol objects through ``vars()``.
 """
 
 from functools import cache, lru_cache
@@ -14,7 +15,7 @@ from multipaxos.composition import compose, strategy_names, throwaway_server
 
 @lru_cache
 def with_slots(replica_class: type) -> type[BaseReplicatedValue]:
-    """Return *replica_class* with a slot for each attribute of the usual strategies."""
+    """Return a subclass of *replica_class* with slots for the standard mixins' attributes."""
     names = [name for name in _usual_attributes() if not hasattr(replica_class, name)]
     return type(replica_class.__name__, (replica_class,), {"__slots__": names})
 

@@ -1,8 +1,8 @@
 """
-The *stage*: a simulated cluster that a script controls, and the commands of such scripts.
+The *stage*: a simulated cluster that a script controls, and the commands that scripts can use.
 
-Read it in this order: setup, base, settings, clients, messages, servers, passing, expecting,
-cut.
+Read the modules of this package in this order: setup, base, settings, clients, messages, servers,
+passing, expecting, cut.
 """
 
 from collections.abc import Callable
@@ -26,11 +26,11 @@ class Stage(
     TimeCommands,
     ExpectCommand,
 ):
-    """The stage with all its commands. See :data:`COMMANDS` for the vocabulary."""
+    """The stage with all its script commands, which :data:`COMMANDS` lists."""
 
 
 def _commands_of(*groups: type[StageBase]) -> dict[str, Callable[[Stage, str], None]]:
-    """Return the public methods of *groups*, each by the name that a script writes."""
+    """Return the public methods of the classes in *groups*, keyed by their names in scripts."""
     return {
         name.rstrip("_").replace("_", "-"): method
         for group in groups
@@ -43,7 +43,7 @@ COMMANDS = _commands_of(*Stage.__bases__)
 """The commands by name; the docstring of each shows how it is written."""
 
 SETTINGS = frozenset(_commands_of(SettingCommands))
-"""The commands that must come before the first event."""
+"""The names of the commands that configure the cluster. They must precede all other commands."""
 
 Stage.commands = COMMANDS
 Stage.settings = SETTINGS

@@ -33,12 +33,12 @@ def as_bad_command(kind: type[Exception]) -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """The smallest unit of a script's run, such as one delivery. A run can be cut after it."""
+    """The smallest unit of a script's run, such as the delivery of one message."""
 
     events: int
     """The length of the trace after this step."""
     line: int
-    """The number of the script's command that this step belongs to."""
+    """The position of this step's command in the script, counting commands from 0."""
     command: str
     """A command that reproduces this step."""
     whole: bool
@@ -47,7 +47,7 @@ class Step:
 
 class StageBase:
     """
-    A cluster controlled by a script, and the *lines* that narrate what happened.
+    A cluster controlled by a script. The attribute ``lines`` narrates the run as text.
 
     The first command that is not a setting builds the cluster and starts all servers.
     """
@@ -62,15 +62,16 @@ class StageBase:
         """
         Begin with the default settings and no cluster.
 
-        If *tolerant* is true, the run goes on after an invariant is violated. It always does if the
-        script has planted a bug. *on_step* is called after each step.
+        A violated invariant ends the run, unless *tolerant* is true or the script has deliberately
+        enabled a bug in the servers. *on_step* is called after each step of the run, such as the
+        delivery of one message.
         """
         self.setup = Setup()
         self.lines: list[str] = []
         self.performed: list[str] = []
         """
-        The commands that the script has run so far. A command that was run by another command, such
-        as ``after``, is not listed.
+        The commands that the script has run so far. Nested commands are not listed: for
+        ``after 3s crash A``, there is no separate entry ``crash A``.
         """
         self.steps_taken: list[Step] = []
         self._copies: dict[PeerID, Copy] = {}
@@ -91,13 +92,13 @@ class StageBase:
 
     @property
     def cluster(self) -> SimulatedCluster:
-        """The cluster, once the first command that is not a setting was given."""
+        """The simulated cluster. It does not exist while the script has run only settings."""
         assert self._started is not None, "no command may use the cluster before it is built"
         return self._started
 
     @property
     def delivery(self) -> ManualNetwork:
-        """The object that delivers or drops single messages, even if delivery is automatic."""
+        """The object for delivering or dropping a message by hand. It works in any network mode."""
         return self.cluster.manual
 
     @property
@@ -134,21 +135,21 @@ class StageBase:
         self._tell()
 
     def begin(self) -> None:
-        """Build the cluster, unless that is done."""
+        """Build and start the cluster, if it has not been built yet."""
         if self._started is not None:
             return
         try:
             self._started = self.setup.build(tolerant=self._tolerant)
             self.setup.start(self._started)
         except ValueError as error:
-            # The settings do not go together, as with quorums that do not overlap.
+            # The script's settings are inconsistent: for example, the quorums do not overlap.
             self._started = None
             raise BadCommandError(str(error)) from error
         self._started.invariants.run_check(self._started.invariants.quorums.check)
         if self.setup.founded:
-            # Send the first log entry to the spare servers (newcomers), although a real server
-            # would get it only when it is added as a member. Leave all opening messages and timers
-            # out of the narration, because they are the same in every scenario.
+            # Send the first log entry to the newcomers, the servers that are not members yet. (A
+            # real server would get that entry only when it is added as a member.) Then leave the
+            # events of the startup out of the narration: they are the same in every scenario.
             self._greet_newcomers(self._started)
             first = self._started.servers[self.setup.servers[0]]
             assert first.driver is not None, "all servers were started"

@@ -1,4 +1,4 @@
-"""The script commands that make requests: of clients, and of an operator."""
+"""The script commands that send client requests and membership changes to the servers."""
 
 from multipaxos.instruments.simulation.servers.server import SimulatedServer
 from multipaxos.instruments.simulation.stage.base import BadCommandError, StageBase
@@ -9,7 +9,12 @@ SEQUENCE_MAX = 10**9
 
 
 class ClientCommands(StageBase):
-    """Sends requests to the servers. A membership change goes to a running member by default."""
+    """
+    The script commands that send requests to the servers.
+
+    If the script does not say which server to ask for a membership change, the request goes to the
+    first cluster member that is running.
+    """
 
     def propose(self, rest: str) -> None:
         """``propose A x``: a new client asks A; ``propose A x as ann/1``: under this request id."""
@@ -70,9 +75,10 @@ class ClientCommands(StageBase):
 
     def _change(self, verb: str, rest: str, count: int, written: str) -> None:
         """
-        Request the membership change *verb* for the *count* servers that *rest* names.
+        Request a membership change. *verb* is ADD, REMOVE or REPLACE.
 
-        *written* shows the correct syntax, for the error message.
+        *rest* holds the arguments from the script: *count* server names, optionally followed by
+        ``at SERVER``. *written* shows the correct syntax, for the error message.
         """
         words = rest.split()
         uids, at = words[:count], words[count:]
@@ -84,7 +90,8 @@ class ClientCommands(StageBase):
         charter = server.replica.snapshot.charter if server.up else None
         if charter is None:
             raise BadCommandError(f"{server.uid} knows of no members: it is down, or has no chain")
-        # A new member needs a peer and a client address, but nothing is sent to them.
+        # The command requires two addresses for a new member: one for peers and one for clients.
+        # The simulation never uses them, so they are made up.
         addresses = () if verb == "REMOVE" else (f"{uids[-1]}:7100", f"{uids[-1]}:7000")
         command = (MULTIPAXOS, "MEMBERS", verb, str(charter.since), *uids, *addresses)
         self.cluster.submit(server.uid, command)

@@ -19,11 +19,13 @@ class Beginning:
 
 def cut(stage: StageBase, events: int) -> Beginning:
     """
-    Return the commands up to the first step that brings the trace to at least *events* events.
+    Return the beginning of the script, with enough commands to produce *events* trace events.
 
-    If that step is in the middle of a command, the command is replaced by its steps so far. If
-    *events* covers the whole trace, the whole script is returned, because its last commands may
-    have effects that add no event (`hold`, `delay`, `crash before`).
+    The cut is made after the first step at which the trace has at least that many events. If that
+    step is in the middle of a command, the command is replaced by its steps up to the cut.
+
+    If *events* is at least the length of the trace, the whole script is returned, because its last
+    commands may have effects that add no event (`hold`, `delay`, `crash before`).
     """
     last = next((step for step in stage.steps_taken if step.events >= events), None)
     if last is None or events >= len(stage.events):
@@ -46,7 +48,7 @@ def _ends_its_command(stage: StageBase, step: Step) -> bool:
 
 
 def _joined(parts: list[str]) -> list[str]:
-    """Merge the commands *parts* into one ``steps N`` if all of them are ``steps 1``."""
+    """If every command in *parts* is ``steps 1``, merge them into one command, ``steps N``."""
     if all(part == "steps 1" for part in parts):
         return [f"steps {len(parts)}"]
     return parts

@@ -18,7 +18,7 @@ LENGTH_MAX = 200
 
 
 class ExpectCommand(StageBase):
-    """Shows the servers, and checks a script's claims against them."""
+    """The script commands ``show``, which describes each server, and ``expect``."""
 
     def show(self, rest: str) -> None:
         """``show``: each server's link, value, disk, and whether it trusts a lease of its own."""
@@ -130,7 +130,7 @@ _CLAIMS = {
     for name in vars(ExpectCommand)
     if name.startswith("_claim_")
 }
-"""The name of each claim's method, by the word that a script writes."""
+"""Maps the name of each claim, such as ``chosen``, to the name of the method that evaluates it."""
 
 
 def _shown(found: list[str]) -> str:

@@ -102,7 +102,8 @@ class MessageCommands(StageBase):
         """
         Yield the messages that the comma-separated *selectors* match.
 
-        Each selector is looked up late, because it may name a reply to an earlier delivery.
+        A selector is looked up only after the caller has handled the previous messages, because it
+        may name a reply that does not exist until one of those messages has been delivered.
         """
         for selector in selectors.split(","):
             yield from self._select(selector)

@@ -1,4 +1,4 @@
-"""Turns trace events into the lines of text in which scenarios record their expected traces."""
+"""Turns trace events into lines of text. Scenarios store their expected traces in this form."""
 
 from typing import Any
 

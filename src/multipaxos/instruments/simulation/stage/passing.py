@@ -40,7 +40,8 @@ class TimeCommands(StageBase):
         if name not in known:
             raise BadCommandError(f"{name!r} is not a timer; the timers are: {', '.join(known)}")
         if name == Timer.VOUCH:
-            return  # Older scripts fire this timer to end a wait that a scripted server now skips.
+            # Servers no longer set this timer, but older scripts still fire it, so do nothing.
+            return
         with as_bad_command(LookupError):
             self.cluster.hurry(uid, Timer(name))
 

@@ -1,5 +1,5 @@
 """
-The settings of a script, which come before its first event.
+The script commands that configure a simulated cluster. They must precede all other commands.
 
 A *strategy* is a mixin that adds one feature to the servers' protocol. The *chain* is the cluster's
 replicated log, and a *link* is one numbered entry of it.

@@ -21,12 +21,13 @@ NO_FAULTS = RunPlan(seed=0, faults="calm")
 
 ONLY_IF_NAMED = ("comparison", "heartbeats", "pipelining")
 """
-The strategies (optional mixins of the protocol) that servers have by default, but that a script
-gets only if it names them in a ``with`` command.
+The strategies (optional mixins of the protocol) that are left out of a scripted cluster unless the
+script names them in a ``with`` command. Real servers have them by default.
 
-"comparison" compares the servers' states, which is needless when all run the same program. The
-other two make the messages depend on measured round trips, or on who has answered the leader. A
-script names each message that it delivers, so its messages must be predictable.
+"comparison" compares the servers' states, which is needless when all run the same program. With
+"heartbeats" and "pipelining", the messages that servers send depend on measured round-trip times
+or on which servers have answered the leader. A script needs predictable messages, because it names
+each message that it delivers.
 """
 
 
@@ -35,8 +36,9 @@ class Setup:
     """
     The settings of a script, with their defaults.
 
-    *faults* and *clients* are plans of random runs, from which the script borrows its random faults
-    and its random clients. Both use the script's *seed*.
+    The field ``faults`` describes the random faults to inject, and ``clients`` describes the
+    clients that send random requests. Both are RunPlan objects. Their own seeds are ignored in
+    favour of the field ``seed``.
     """
 
     servers: tuple[PeerID, ...] = ("A", "B", "C")
@@ -63,8 +65,9 @@ class Setup:
             founders=self.servers,
             seed=self.seed,
             replica_class=self._replica_class(),
-            # By default, switch off a new cluster's wait for late servers. The script itself
-            # decides which servers hear each other before the cluster is created.
+            # A server with an empty disk normally listens for an existing cluster for a while
+            # before it creates one. Switch that wait off by default: the script itself decides
+            # which servers hear each other before the cluster is created.
             settings=Settings(**{"founding_grace_seconds": 0.0, **self.settings}),
             founded=self.founded,
             machine=find_machine(self.state) if self.state else None,

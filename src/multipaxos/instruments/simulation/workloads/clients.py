@@ -23,19 +23,21 @@ from multipaxos.runtime.driver import Driver
 @dataclass(eq=False)
 class SimulatedClient:
     """
-    Makes its *requests* in order, each when it is due and the previous one has ended.
+    A client that makes its *requests* one at a time, in order, and none before it is due.
 
-    The client retries an unanswered call at another server under the same request id. When the
-    request's ``patience_seconds`` have passed, it gives up, and the outcome is unknown. After a
-    refusal it moves on. With each request, it tells the server the lowest link that could contain
-    the request: the one after the highest link that the client has heard of.
+    If a request gets no answer, the client retries it at another server under the same request id.
+    When the request's ``patience_seconds`` have passed, the client gives up, and the outcome is
+    unknown. If a request is refused, the client goes on to the next one.
+
+    With each request, the client sends the number of the first log entry that could contain the
+    request. This is one more than the highest entry number that the client has seen in an answer.
 
     *echo_of* returns the delay after which a finished request is sent again as a duplicate, or None
-    for no duplicate. *on_heard* is called for each request whose answer says that it is in the
-    chain.
+    for no duplicate. *on_heard* is called when an answer confirms that a request is in the log.
 
-    A retry would hide the bug of a server that loses a request. So if *stays_with* returns true for
-    the server that took the call, the client does not retry while that server's process lives.
+    *stays_with* is called with the name of the server that has received the request. If it returns
+    true, the client does not retry for as long as that server's process is running. This exposes a
+    server that loses requests, a bug that retries would hide.
     """
 
     cluster: SimulatedCluster
@@ -47,7 +49,7 @@ class SimulatedClient:
 
     def __post_init__(self) -> None:
         self.call: ClientCall | None = None
-        """The latest call."""
+        """The client's latest request and its outcome, or None before the first request."""
         self.stopped = False
         self._requests = deque(self.requests)
         self._taken_by: Driver | None = None
@@ -62,7 +64,7 @@ class SimulatedClient:
         self._plan_next()
 
     def stop(self) -> None:
-        """Make no more calls, and wait indefinitely for the open one."""
+        """Send no new requests. If a request is still unanswered, never give up on it."""
         self.stopped = True
 
     def ask_now(self, request: Request) -> None:
@@ -73,7 +75,7 @@ class SimulatedClient:
 
     @property
     def waits(self) -> bool:
-        """Whether a call is open."""
+        """Whether the client is waiting for the answer to a request."""
         return self.call is not None and not self.call.answered
 
     def _plan_next(self) -> None:
@@ -137,12 +139,16 @@ class SimulatedClient:
 
 def history_of(cluster: SimulatedCluster) -> list[Operation]:
     """
-    Return what the clients of *cluster* saw: an unanswered call's outcome is unknown.
+    Return the requests that the clients of *cluster* made, with the outcomes that they saw.
 
-    Changes to members and settings are left out, because they are not state machine commands. An
-    answer counts as unknown if a recovery or a restore discarded its link. It also counts as
-    unknown if it came from a second chain, which servers may start by mistake after losing their
-    disks.
+    Changes to members and settings are left out, because they are not state machine commands.
+
+    An outcome counts as unknown in three cases:
+
+    - The request was not answered.
+    - The request's log entry was later discarded by a recovery or a restore.
+    - The answer came from a second log, which servers may start by mistake after losing their
+      disks.
     """
     done = cluster.invariants.applied.model.done
     return [

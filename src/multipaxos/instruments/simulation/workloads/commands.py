@@ -25,11 +25,11 @@ from multipaxos.machines.state_machine import Command, StateMachine
 _NOT_DRAWN = ("MOVE", "SETEX", "PSETEX", "RENAMENX")
 STRINGS = [name for name in strings.COMMANDS | all_keys.COMMANDS if name not in _NOT_DRAWN]
 """
-The string and key commands to draw from. Those whose results depend on the time are left out, and
-so are those in _NOT_DRAWN.
+The names of the string and key commands that may be picked at random. The list has no command whose
+result depends on the time.
 """
 RECENT = 3
-"""The number of recent writes to draw from when guessing the current value."""
+"""How many recently written values are kept as guesses for the expected value of a CAS command."""
 
 CONDITIONS = 0.2
 """The share of a register's writes that are compare-and-sets."""
@@ -38,19 +38,22 @@ TEXT_KEYS = ("a", "b", "c")
 COUNTER_KEYS = ("n", "m")
 CROSSED = 0.1
 """
-The probability that a command's key is drawn from all keys, so that a numeric command may hit a
-text key, or the reverse.
+The probability that a command's key is picked from TEXT_KEYS and COUNTER_KEYS together. INCR may
+then hit a key that holds text, and APPEND a key that holds a number.
 """
 
 UNUSUAL = 0.05
-"""The share of a dictionary's commands that are drawn from all its string commands."""
+"""
+The probability that a command for the dictionary is picked from the full list STRINGS, rather than
+from the short lists of common commands.
+"""
 
 IN_TURN = (0, 0, 0, 1)
 """The database numbers that successive requests cycle through."""
 
 TRIES_MAX = 100
 ARGUMENTS_MORE_MAX = 3
-"""The most optional arguments that a drawn command has."""
+"""The maximum number of optional arguments in a random command."""
 
 
 class NoCommandError(ValueError):
@@ -58,10 +61,10 @@ class NoCommandError(ValueError):
 
 
 class Commands(ABC):
-    """Draws commands. Each written value is unique."""
+    """A generator of random commands. Each request writes a different value."""
 
     def __init__(self, machine: StateMachine, rng: Random) -> None:
-        """Draw commands of *machine* from *rng*."""
+        """Prepare to generate commands for *machine*, with *rng* as the source of randomness."""
         self.machine = machine
         self.rng = rng
 
@@ -71,7 +74,12 @@ class Commands(ABC):
 
 
 def in_its_database(machine: StateMachine, command: Command, number: int) -> Command:
-    """Return *command* for the database of request *number*, if *machine* has several."""
+    """
+    Return *command*, marked with the database that it is to run in.
+
+    The request's *number* selects the database. If *machine* has only one database, return
+    *command* unchanged.
+    """
     return tagged(command, IN_TURN[number % len(IN_TURN)]) if knows_databases(machine) else command
 
 
@@ -91,8 +99,8 @@ def filling(machine: StateMachine, entries: int, value: str = "v0") -> Command |
     """
     Return an MSET that adds keys to enlarge the state. *entries* is the number of keys.
 
-    The new keys sort between the keys that other commands use. Return None unless *machine* is the
-    newest version of the dictionary.
+    In sorted order, the new keys lie between the keys that other commands use. Return None if
+    *machine* is not a dictionary with the commands of the newest release.
     """
     machine = inner(machine)
     if not isinstance(machine, Dictionary) or machine.forms != Dictionary.forms:
@@ -105,7 +113,7 @@ class RegisterCommands(Commands):
     """Draws a register's commands: GET, SET, and a compare-and-set that expects a recent value."""
 
     def __init__(self, machine: StateMachine, rng: Random) -> None:
-        """Begin without a value."""
+        """Begin with an empty list of recently written values."""
         super().__init__(machine, rng)
         self._recent: deque[str] = deque(maxlen=RECENT)
 
@@ -125,7 +133,7 @@ class RegisterCommands(Commands):
 
 class DictionaryCommands(Commands):
     """
-    Draws a dictionary's string commands, over a few keys with texts and a few with numbers.
+    Generates random string commands on a few keys. Some keys hold text, and others hold numbers.
 
     It favours commands whose replies show the stored values, so that errors become visible.
     """
@@ -141,12 +149,12 @@ class DictionaryCommands(Commands):
         "SCAN": (("0",), ("0", "COUNT", "2"), ("0", "MATCH", "[abn]")),
         "DBSIZE": ((),),
     }
-    """The reads that name no key, with the arguments to draw from."""
+    """For each read command that takes no key, the argument lists to pick from."""
     OPTIONS = ((), (), (), ("NX",), ("XX",), ("GET",), ("NX", "GET"))
     AMOUNTS = ("-2", "-1", "1", "2", "5")
 
     def __init__(self, machine: StateMachine, rng: Random) -> None:
-        """Begin without a value."""
+        """Begin with an empty list of recently written values for each key."""
         super().__init__(machine, rng)
         self._recent = {key: deque[str](maxlen=RECENT) for key in (*TEXT_KEYS, *COUNTER_KEYS)}
         """Each key's recent values."""
@@ -206,23 +214,28 @@ class DictionaryCommands(Commands):
         return tuple(keys[: self.rng.randint(1, most)])
 
     def _note(self, key: str, value: str) -> str:
-        """Note that *value* may be what *key* holds; return it."""
+        """Record *value* as one of the recent values of *key*, and return *value*."""
         self._recent[key].append(value)
         return value
 
 
 class AnyCommands(Commands):
     """
-    Commands for any state machine, built from its forms, each form equally likely.
+    Generates random commands for any state machine, from the syntax that the machine declares.
 
-    Keys come from a small set. Other arguments are unique values, small numbers or earlier values.
-    A refused command is drawn again.
+    All reads are equally likely, and so are all writes. Keys come from a small set. Other arguments
+    are unique values, small numbers or earlier values. If the machine refuses a command, new
+    arguments are picked for it.
     """
 
     def __init__(
         self, machine: StateMachine, rng: Random, *, names: Iterable[str] | None = None
     ) -> None:
-        """Find which commands can be drawn, among *names* if given. Raises NoCommandError."""
+        """
+        Find the commands for which *machine* accepts random arguments.
+
+        If *names* is given, try only those commands. Raises NoCommandError if none is accepted.
+        """
         super().__init__(machine, rng)
         self._recent: deque[str] = deque(maxlen=RECENT)
         self._accepted: dict[str, Command] = {}

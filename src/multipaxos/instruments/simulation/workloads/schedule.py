@@ -44,10 +44,11 @@ def draw_requests(
     seed: int, *, commands: Commands, rate: float, reads: float, seconds: float
 ) -> tuple[Request, ...]:
     """
-    Return the requests of a run of *seconds*, at an average of *rate* per second.
+    Return the random requests of a run whose length is given by *seconds*.
 
-    *reads* is the fraction of them that are reads. A longer run begins with the same requests as a
-    shorter one, and the times do not depend on the *commands*.
+    *rate* is the average number of requests per second, and *reads* is the fraction of requests
+    that are reads. With the same seed, a longer run begins with the same requests as a shorter one.
+    The times of the requests do not depend on which commands are generated.
     """
     rng = Random(f"{seed}/requests")
     requests: list[Request] = []
@@ -55,7 +56,8 @@ def draw_requests(
     while True:
         luck = rng.random()
         if luck >= SIMULTANEOUS:
-            # This factor makes the average gap, including the gaps of zero, 1 / rate.
+            # The gap is scaled so that requests are 1 / rate apart on average. That average
+            # includes the simultaneous requests, whose gap is zero.
             at += 2.0 / rate * (luck - SIMULTANEOUS) / (1.0 - SIMULTANEOUS) ** 2
         if at >= seconds:
             return tuple(requests)
@@ -75,18 +77,28 @@ def draw_requests(
 
 
 def by_client(requests: Sequence[Request], clients: int) -> list[list[Request]]:
-    """Split *requests* into one list for each client; *clients* is their number."""
+    """Split *requests* into one list for each client. *clients* is the number of clients."""
     return [[one for one in requests if one.draw % clients == n] for n in range(clients)]
 
 
 def filling_requests(machine: StateMachine, entries: int) -> tuple[Request, ...]:
-    """Return an initial request that fills *machine* with *entries* keys, if it supports that."""
+    """
+    Return a tuple with one request, due at time 0, that fills *machine* with keys.
+
+    *entries* is the number of keys. The tuple is empty if *entries* is 0, or if *machine* cannot be
+    filled.
+    """
     command = filling(machine, entries) if entries else None
     return () if command is None else (Request(number=0, at=0.0, command=command),)
 
 
 def churning(request: Request, machine: StateMachine, entries: int) -> Request:
-    """If *request* is a write, replace it with an MSET that rewrites all *entries* filler keys."""
+    """
+    If *request* is a write, replace its command with an MSET of all the initial keys.
+
+    The initial keys are those that :func:`filling_requests` creates, and *entries* is their number.
+    If *machine* cannot be filled with keys, return *request* unchanged.
+    """
     command = filling(machine, entries, f"v{request.number}")
     if command is None or machine.is_read(request.command):
         return request

@@ -1,12 +1,12 @@
 """
-Checks that the commands agree with each other.
+Checks that different Redis commands give a consistent picture of the same key.
 
 The other checks compare the servers with a single copy of the data. That copy runs the same code
-for each command, so a bug in a command goes unnoticed there. This module looks for such bugs with
-two rules:
+for each command as the servers do, so the comparison cannot reveal a bug in a command. This module
+looks for such bugs with two rules:
 
-- After a write, the reads of the changed key must agree with the read that returns its whole value.
-  For example, LLEN must agree with ``LRANGE 0 -1``.
+- After a write, the whole value of the changed key is read. Other read commands must agree with
+  that value. For example, LLEN must agree with ``LRANGE 0 -1``.
 - A key that has changed must be reported as written, or WATCH would miss the change.
 """
 
@@ -23,13 +23,17 @@ from multipaxos.machines.keyspace.entries import expiry_of, text_at
 from multipaxos.machines.texts import bytes_of
 
 Read: TypeAlias = Callable[..., Any]
-"""A function that reads one fixed key, given a command's name and the arguments after the key."""
+"""A function that runs a read command on a fixed key. ``read("LINDEX", 0)`` is ``LINDEX key 0``."""
 Predictions: TypeAlias = Iterator[tuple[tuple[object, ...], object]]
-"""Pairs of a read (its name and the arguments after the key) and the result that it must have."""
+"""An iterator of (read command, expected result) pairs. Each command is written without its key."""
 
 
 def check_consistency(history: History) -> None:
-    """Check the keys that each write in *history* names. Raises InvariantViolation."""
+    """
+    Check that different read commands agree about each key that a write in *history* changed.
+
+    Also check that the key was reported as written. Raise InvariantViolation if a check fails.
+    """
     rng = Random(0)
     for before, step, after in zip(history.places, history.steps, history.places[1:], strict=False):
         for name in after.machine.keys(step.command) if step.command else ():

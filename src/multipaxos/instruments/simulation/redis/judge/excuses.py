@@ -35,29 +35,29 @@ class Excuses:
     has_snapshots: bool = False
     """Whether a server may have caught up from a snapshot, which skips published messages."""
     impatient_proxy: str | None = None
-    """The name of the proxy with a short timeout, if any. Its clients may notice faults too."""
+    """The name of the proxy whose timeout is so short that its clients may see faults, if any."""
     may_drop: bool = False
-    """Whether the run has lowered a limit that may close any connection."""
+    """Whether the run has set a limit so low that any connection may be closed for exceeding it."""
     of_limits: list[str] = field(default_factory=list)
     """Substrings of the errors that the run's lowered limits may cause."""
     is_older: bool = False
-    """Whether the cluster began with an earlier version of the commands, as before an upgrade."""
+    """Whether the cluster started the run with an older version of the command set."""
     forgotten_requests: set[RequestID] = field(default_factory=set)
     """The requests for which a server has answered that it no longer knows the result."""
     forgotten_commands: set[Command] = field(default_factory=set)
     """The commands of the :attr:`forgotten_requests`."""
 
     def for_error(self, call: RecordedCall) -> str | None:
-        """Return an error of *call* that the run explains; None if it has no such error."""
+        """Return an error in the replies to *call* that has an excuse; None if there is none."""
         notices_faults = self._notices_faults(call.connection)
         parts = (*self.of_limits, *(OF_UPGRADE if self.is_older else ()))
-        # NOPERM is excused only for SELECT and subscriptions. For any other command, ``SingleCopy``
-        # predicts whether the user has the permission.
+        # NOPERM is excused only for SELECT and subscriptions. For any other command, the model of a
+        # single Redis (``SingleCopy``) predicts whether the user has the permission.
         may_lack_right = call.connection.route.user == "limited" and call.requests[0][0].endswith(
             (b"SELECT", b"SUBSCRIBE")
         )
-        # Excuse a syntax error in a transaction if the cluster began with an earlier version. That
-        # version refuses the whole transaction if one command uses newer syntax.
+        # Excuse a syntax error in a transaction if the cluster began with an older version of the
+        # command set. That version refuses the whole transaction if one command uses newer syntax.
         may_be_too_new = self.is_older and call.is_transaction
         for error in _errors_in(call.replies):
             if (

@@ -48,7 +48,7 @@ class Step(NamedTuple):
     """The write; empty if only the time or the version changes."""
     result: Result = None
     written: Sequence[str] = ()
-    """The keys that the write has given a value, each with the prefix of its database."""
+    """The keys in which the write has stored a value. Each has the prefix of its database."""
 
     @property
     def needs_caller(self) -> bool:
@@ -87,15 +87,19 @@ class History:
         """
         self._applied, self._newest = applied, newest
         self.steps: list[Step] = []
-        """The step at each index leads from the place at that index to the next one."""
+        """The steps between the states: ``steps[i]`` goes from ``places[i]`` to the next state."""
         self.places = [Place(self._machine_after(0), newest.initial())]
         self.refused: list[Command] = []
-        """The writes that failed on the servers, for example at the quota. The copy skips them."""
+        """The writes that failed on the servers, as when the store was full. Replay skips them."""
         for link in range(1, applied.model.length):
             self._follow(link)
 
     def end_of(self, links: int) -> int:
-        """Return the index of the place that follows the first *links* links of the log."""
+        """
+        Return the index in ``places`` of the state after a prefix of the log has been applied.
+
+        *links* is the number of log entries in that prefix.
+        """
         return next(
             (at for at, step in enumerate(self.steps) if step.link >= links), len(self.steps)
         )
@@ -106,7 +110,12 @@ class History:
         return cast("KeyedMachine", machine.at(prefix.time))
 
     def _follow(self, link: int) -> None:
-        """Add the steps of *link*. If it sets a new version, its own writes use the old one."""
+        """
+        Replay the log entry number *link*, and append the resulting steps and states.
+
+        If the entry changes the version of the state machine, the entry's own writes still run
+        under the old version.
+        """
         old, new = self.places[-1].machine, self._machine_after(link)
         for request, time, write in self._writes_in(link):
             self._set_machine(link, old.at(new.time if time is None else time))
@@ -117,7 +126,7 @@ class History:
         self._set_machine(link, new)
 
     def _set_machine(self, link: int, machine: KeyedMachine) -> None:
-        """Add a step if *machine* has another time or version than the last place."""
+        """Switch to *machine*, and record that as a step, if the time or version has changed."""
         old, state = self.places[-1]
         if (old.version, old.time) != (machine.version, machine.time):
             if old.version != machine.version:
@@ -127,11 +136,12 @@ class History:
 
     def _writes_in(self, link: int) -> Iterator[tuple[RequestID, int | None, Command]]:
         """
-        Yield the commands that *link* has applied, each with its request and its time.
+        Yield a (request id, time, command) triple for each command applied by log entry *link*.
 
-        The time is None unless the request names the time at which it must run. Only the requests
-        of scripts do that, under earlier versions. Commands that failed are not yielded, but added
-        to :attr:`refused`.
+        The time is None unless the request specifies the time at which it must run. Only a script's
+        request specifies a time, and only under older versions of the state machine.
+
+        Commands that failed are not yielded. They are added to :attr:`refused`.
         """
         # A request that was retried may occur twice in a link. Only the first is applied.
         firsts: dict[RequestID, Command] = {}
@@ -155,11 +165,15 @@ class History:
 
     def _as_asked(self, command: Command) -> Command:
         """
-        Return a link's *command* in the form that ``SingleCopy`` parses from a client's request.
+        Convert a *command* from the log so that it can be compared with what a client sent.
 
-        The form in the link may differ in two ways. A server may have added the number of bytes by
-        which the command may exceed the quota. And a server that does not know the cluster's
-        version yet encodes binary values differently.
+        The result is in the form that ``SingleCopy.parse`` gives to a client's request. The form in
+        the log may differ from it in two ways:
+
+        - A server may have added an argument: the number of bytes by which the command may exceed
+          the storage quota.
+        - A server encodes binary values differently while it does not yet know which version of the
+          state machine the cluster runs.
         """
         if command[0] == EXPIRED:
             return command

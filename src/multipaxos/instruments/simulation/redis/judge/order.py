@@ -1,25 +1,25 @@
 """
-Finds a place in the history for each call.
-
-That checks the invariants I9, I11 and I15 in docs/reference/invariants.md.
+Checks linearizability by finding the point at which each client's call took effect.
 
 A *call* is one command or one transaction that a client has sent. The *history* is the series of
 states that a single copy of the data goes through when it replays the replicated log. Each state is
 a *place*, and a *step* leads from one place to the next. A *link* is an entry of the log.
 
-The rules are those of linearizability:
+The search for a place for each call follows these rules:
 
-- A call that writes belongs where the history has exactly its writes, and each write in the history
-  belongs to exactly one call.
+- A call that writes must be placed where the next writes in the history are exactly that call's
+  writes. Each write in the history belongs to exactly one call.
 - A call that only reads may be at any place where the copy gives the same reply.
-- A call comes after all calls that had their reply when it began, and after the earlier calls of
+- A call comes after all calls that were answered before it began, and after the earlier calls of
   its own connection. It comes before the links that were committed after its reply.
 - A call is *indeterminate* if it got no reply, or the error UNKNOWN. It may take effect at any time
   after it began, or never.
 
 The search walks through the history once. It places each read as early as possible, because that
-never hinders another call. So the only choice is which of several equal calls a write belongs to,
-and there the search follows all candidates side by side.
+never hinders another call. So the only choice arises when a write could belong to any of several
+equal calls. The search then follows all of those possibilities side by side.
+
+This checks the invariants I9, I11 and I15 in docs/reference/invariants.md.
 """
 
 from collections import defaultdict
@@ -55,7 +55,11 @@ from multipaxos.machines.versions.earlier import with_durations
 T = TypeVar("T")
 
 CANDIDATES_MAX = 200
-"""The most candidates that the search follows at one place. It keeps the most promising."""
+"""
+The maximum number of partial solutions (candidates) that the search follows at one place.
+
+If there are more, the search keeps the most promising ones.
+"""
 _ALWAYS_WRITING = {
     name.encode()
     for name, declared in COMMANDS.items()
@@ -64,9 +68,10 @@ _ALWAYS_WRITING = {
 """The commands that appear as a write in the history whenever they succeed."""
 _END = Step(link=2**63)
 """
-A dummy step after the last place.
+A dummy step after the last state of the history.
 
-Its link is later than any reply, so a call that is still unplaced there counts as overdue.
+Its log index is so high that every reply came before it. So a call that has no place by this step
+counts as overdue.
 """
 
 
@@ -81,16 +86,16 @@ class UnclaimedPop(NamedTuple):
 
 
 class Candidate(NamedTuple):
-    """A partial solution of the search. It records which calls and pops are still open."""
+    """A partial solution of the search. It records which calls and writes are still unmatched."""
 
     begun: int = 0
-    """How many calls the search has taken up, in the order in which they began."""
+    """How many calls the search has considered so far. It takes them in order of starting time."""
     unplaced: tuple[RecordedCall, ...] = ()
-    """The calls taken up so far that got a definite reply, and still need a place."""
+    """Of the calls considered so far, those that got a definite reply and still need a place."""
     indeterminate: tuple[RecordedCall, ...] = ()
-    """The calls taken up so far that are indeterminate, and have not taken effect yet."""
+    """Of the calls considered so far, those with an unknown outcome that have no place yet."""
     unclaimed: tuple[UnclaimedPop, ...] = ()
-    """The pops whose elements have not been put back so far."""
+    """The blocking pops that took an element which no client got and nobody has put back yet."""
 
 
 class Ordering:
@@ -107,25 +112,32 @@ class Ordering:
         answered: Sequence[RecordedCall],
         indeterminate: Sequence[RecordedCall],
     ) -> None:
-        """Prepare to place all *answered* calls, and any of the *indeterminate* ones."""
+        """
+        Prepare the search.
+
+        Every call in *answered* must get a place. The calls in *indeterminate* have an unknown
+        outcome, so they may stay without one.
+        """
         self._history, self._copy, self._indeterminate = history, copy, {*indeterminate}
         self._calls = sorted([*answered, *indeterminate], key=lambda call: call.called)
         self._writing = {call for call in answered if _has_written(call.requests, call.replies[-1])}
         """
-        The calls whose replies prove that they wrote.
+        The calls whose replies prove that they wrote something.
 
-        To save time, such a call is tried only where the next step is one of its commands.
+        To save time, the search tries to place such a call only just before a write whose command
+        name occurs in the call.
         """
         self._earliest: dict[RecordedCall, int] = {}
-        """The first place at which each call could have been."""
+        """Maps each call to the number of the earliest place at which it could have run."""
         self.is_complete = True
         """Whether the search has followed all candidates. If not, its failure proves nothing."""
         self._end_of: Callable[[RecordedCall, int], int | None] = cache(self._find_end)
 
     def place_all(self) -> list[Candidate]:
         """Return the ways to place all calls. Raises InvariantViolation if there is none."""
-        # A transaction advances a candidate by several places at once. So the candidates are kept
-        # by the place that they have reached, until the loop gets there.
+        # A transaction advances a partial solution (a candidate) by several places at once. So
+        # ``waiting`` maps the number of each place to the candidates that have reached it. They
+        # wait there until the loop gets to that place.
         waiting: dict[int, dict[Candidate, None]] = defaultdict(dict, {0: {Candidate(): None}})
         end = len(self._history.steps) + 1
         for at in range(end):
@@ -142,7 +154,11 @@ class Ordering:
     # -- from one place to the next ----------------------------------------------------------------
 
     def _with_reads(self, candidate: Candidate, at: int) -> Candidate:
-        """Return *candidate* after placing each call that fits place number *at* with no write."""
+        """
+        Place every call that can run at place number *at* without writing anything.
+
+        Return a copy of the partial solution *candidate* in which those calls are placed.
+        """
         while True:
             candidate = self._with_new_calls(candidate, at)
             ready = _first_of_each_connection(candidate.unplaced)
@@ -154,9 +170,9 @@ class Ordering:
 
     def _with_new_calls(self, candidate: Candidate, at: int) -> Candidate:
         """
-        Return *candidate* with the calls added that may come next in the order.
+        Return a copy of *candidate* that also includes the calls that could take effect next.
 
-        A call may come next if it began before the earliest reply to any unplaced call.
+        A call could be next if it began before any of the still unplaced calls was answered.
         """
         unplaced, indeterminate = [*candidate.unplaced], [*candidate.indeterminate]
         begun, first_reply = candidate.begun, min(map(_returned_at, unplaced), default=inf)
@@ -195,9 +211,13 @@ class Ordering:
     def _by_indeterminate_calls(
         self, candidate: Candidate, at: int
     ) -> Iterator[tuple[int, Candidate]]:
-        """Yield the successors that attribute the next write to an indeterminate call."""
+        """
+        Yield each way to attribute the next write to a call whose outcome is unknown.
+
+        Each way is a pair: the number of the place that it reaches, and the updated *candidate*.
+        """
         step = self._step(at)
-        # Equal indeterminate calls are interchangeable, so only the oldest of them is tried.
+        # Identical calls with unknown outcomes are interchangeable, so only the oldest is tried.
         possible = [call for call in reversed(candidate.indeterminate) if _mentions(call, step)]
         for call in {_meaning(one): one for one in possible}.values():
             end = self._end_of(call, at)
@@ -217,7 +237,11 @@ class Ordering:
     # -- one call at one place ---------------------------------------------------------------------
 
     def _find_end(self, call: RecordedCall, at: int) -> int | None:
-        """Try *call* at place number *at*. Return the place after its writes, or None if no fit."""
+        """
+        Check whether *call* could have run at place number *at*.
+
+        If so, return the number of the place after the call's writes. Otherwise return None.
+        """
         if call in self._writing and not _mentions(call, self._step(at)):
             return None
         watch = watches.watch_before(call)
@@ -232,7 +256,7 @@ class Ordering:
         return None
 
     def _outcomes(self, call: RecordedCall, at: int) -> Iterator[Outcome]:
-        """Yield the replies and writes that the copy predicts for *call* at place number *at*."""
+        """Yield the replies and writes that *call* could produce if it ran at place number *at*."""
         place = self._history.places[at]
         if variants := self._with_last_ids(call, at):
             for words in variants:
@@ -241,8 +265,9 @@ class Ordering:
         yield from self._copy.outcomes(call, place)
         first = self._history.places[self._earliest[call]].machine
         if first.version < place.machine.version:
-            # Under an earlier version of the state machine, a script runs before its link is
-            # committed. The cluster may be upgraded in between, so try the old version too.
+            # Under an earlier version of the state machine, a script runs before its log entry is
+            # committed. The cluster may be upgraded between those two moments, so also try the
+            # version that the cluster had when the call began.
             older = place._replace(machine=first.at(place.machine.time))
             yield from self._copy.outcomes(call, older)
 
@@ -275,12 +300,14 @@ class Ordering:
         """
         first, end = self._step(at), at
         if writes and first.link < call.called.links:
-            # That link was committed before the call began.
+            # The log entry with the first write was committed before the call began, so the write
+            # cannot belong to this call.
             return None
         for write in writes:
             while (step := self._step(end)).request and not step.needs_caller:
                 end += 1
-            # A server that does not know the cluster's version turns absolute times into durations.
+            # Also accept the write with its absolute expiry time replaced by a duration. A server
+            # makes that replacement while it does not know the cluster's state machine version.
             if step.request != first.request or step.command not in (write, with_durations(write)):
                 return None
             end += 1
@@ -342,13 +369,13 @@ class Ordering:
 
 
 def _overdue(candidate: Candidate, step: Step) -> RecordedCall | None:
-    """Return an unplaced call that had its reply before the link of *step* was chosen, if any."""
+    """Return an unplaced call that was answered before *step* was committed; None if none was."""
     late = [one for one in candidate.unplaced if one.returned and one.returned.links <= step.link]
     return min(late, key=_returned_at, default=None)
 
 
 def _urgency(candidate: Candidate) -> list[float]:
-    """Return a sort key that is lowest if the unplaced calls have the most time left."""
+    """Return a sort key that puts first the candidates whose unplaced calls were answered last."""
     return [-order for order in sorted(map(_returned_at, candidate.unplaced))]
 
 
@@ -360,7 +387,8 @@ def _mentions(call: RecordedCall, step: Step) -> bool:
     """Tell whether the name of the command in *step* is among the words of *call*."""
     names = {name.encode() for name in step.command[:1]}
     if b"PEXPIRE" in names:
-        names |= {b"EXPIREAT", b"PEXPIREAT"}  # with_durations() turns these into PEXPIRE.
+        # A server may have rewritten either of these commands as PEXPIRE (see ``with_durations``).
+        names |= {b"EXPIREAT", b"PEXPIREAT"}
     return any(not names.isdisjoint(words) for words in call.requests)
 
 
@@ -370,7 +398,8 @@ def _has_written(requests: Sequence[Words], reply: object) -> bool:
     if len(requests) > 1:
         parts = requests[1:-1]
     elif words[0].startswith(b"EVAL"):
-        # After a command that may be skipped, the replies no longer line up with the commands.
+        # Look only at the script's commands before its first conditional command. That command may
+        # have been skipped, so from there on the replies may not line up with the commands.
         parts = [*takewhile(lambda one: one[0] != IF_STRING, commands_in(words))]
     else:
         return words[0] in _ALWAYS_WRITING and not isinstance(reply, Exception)

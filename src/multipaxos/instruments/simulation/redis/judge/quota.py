@@ -1,12 +1,12 @@
 """
-Checks the quota: no request grows the state beyond it, and none is refused that would fit.
+Checks that the servers enforce the quota, which limits the size of the stored data.
 
-The quota limits the size of the stored data. A request may state a *reserve*, the number of bytes
-by which it may exceed the quota.
+A request may state a *reserve*, the number of bytes by which it may exceed the quota. No request
+may grow the data beyond the quota plus its reserve. A request that would fit must not be refused.
 
 The checks compute all sizes themselves, instead of trusting the servers' counters. Sizes depend on
-the capacity of the tree nodes that store collections, which a simulation may lower. So call these
-checks inside ``Surroundings.of_servers()``, where the lowered capacity applies.
+the capacity of the tree nodes that store collections, and a simulation may lower that capacity. So
+call these checks inside ``Surroundings.of_servers()``, where the lowered capacity applies.
 """
 
 from itertools import pairwise

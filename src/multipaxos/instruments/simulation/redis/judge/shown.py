@@ -18,7 +18,7 @@ def shown_requests(requests: Iterable[Words]) -> str:
 
 
 def shown_call(call: RecordedCall) -> str:
-    """Return the requests of *call*, and its database unless that is database 0."""
+    """Format the requests of *call*. Append the number of its database, unless that is 0."""
     database = call.connection.route.database
     return _cut(shown_requests(call.requests)) + (f" in database {database}" if database else "")
 

@@ -28,13 +28,13 @@ from multipaxos.machines.state_machine import Command, Failure, Result
 
 OK, QUEUED = Typed(b"+", b"OK"), Typed(b"+", b"QUEUED")
 PUBLISHING = ("PUBLISH", "SPUBLISH")
-"""The commands whose replies count subscribers, which the copy does not know."""
+"""The commands that reply with a number of subscribers. This module cannot predict that number."""
 BY_PAGES = ("MEMORY", "FINGERPRINT", "HSCAN", "SSCAN", "ZSCAN", "XINFO")
 """
 The commands whose replies depend on the size of the pages (tree nodes) that store collections.
 """
 LONG_WAIT_SECONDS = 2.0
-"""The shortest timeout with which a blocking command may still be waiting when the run ends."""
+"""A blocking command with at least this timeout may still be waiting when the simulation ends."""
 LUA_NUMBERS = range(-(2**53), 2**53)
 """The integers that Lua represents exactly."""
 _DISCARDING = ("ERR unknown", "ERR wrong number")
@@ -83,8 +83,10 @@ class SingleCopy:
         """
         Yield the possible outcomes of *call* at *place*.
 
-        There is one outcome for each possible wall clock if the call depends on the wall clock, and
-        otherwise only one. If *words* are given, they replace the call's command.
+        If the call depends on the current Unix time, there is one outcome for each time that a
+        server's clock may show. Otherwise there is only one outcome.
+
+        If *words* is given, that command is run instead of the call's own command.
         """
         for wall_clock in self._wall_clocks:
             run = _Execution(self, call, place, wall_clock)
@@ -94,7 +96,7 @@ class SingleCopy:
                 return
 
     def parse(self, words: Words, database: int) -> Command | Failure:
-        """Return the command that *words* stand for, or what is wrong with them."""
+        """Parse *words* into a command. If they are invalid, return a Failure that says why."""
         if (words, database) not in self._parsed:
             found: Command | Failure
             try:
@@ -168,7 +170,7 @@ class _Execution:
         )
 
     def _refusal_of_keys(self, keys: Words) -> Exception | None:
-        """Return the error for naming *keys* if the client's user may not read them."""
+        """Return a NOPERM error if the client's user may not read *keys*, and otherwise None."""
         command = self.copy.parse((b"EXISTS", *keys), self._route.database)
         return None if isinstance(command, Failure) else self._refusal_of(command)
 
@@ -209,7 +211,7 @@ class _Execution:
         return replies
 
     def _through_lua(self, reply: Any) -> Any:
-        """Return what a client gets if a script passes a command's *reply* on."""
+        """Return what a client gets if a Lua script returns the *reply* of a Redis command."""
         if isinstance(reply, list):
             return [*map(self._through_lua, reply)]
         if reply is None or reply == Typed(b"*", None):
@@ -228,7 +230,8 @@ class _Execution:
             return refusal
         before = self.place
         if command[0] not in before.machine.forms:
-            # The cluster's version lacks the command. The error's wording varies, so any ERR fits.
+            # The version that the cluster runs lacks this command. The wording of the error varies,
+            # so expect any error that begins with "ERR".
             return Exception("ERR ")
         self.place, result, _ = before.after(command)
         if not rules.machine.is_read(command) and needs_caller(command, result):
@@ -251,22 +254,23 @@ class _Execution:
         """
         Return the times at which the command *read* may have run, other than ``machine.time``.
 
-        A reply such as that of TTL may lie anywhere between its values at all these times.
+        The reply to a command such as TTL depends on the time. The caller computes the reply for
+        each possible time, and accepts any value from the lowest result to the highest.
         """
         called, returned = self.call.called, self.call.returned or self.call.called
-        # The time of the reply is an upper bound, because the cluster's time (by which keys expire)
-        # is never ahead of the simulation's time.
+        # The command cannot have seen a time later than the arrival of its reply, because the
+        # cluster's time (by which keys expire) is never ahead of the simulation's time.
         latest = max(machine.time, round(returned.seconds * SECOND))
         if not any(words[0].startswith(b"EVAL") for words in self.call.requests):
-            # The leader answers a read by its own clock, which may be ahead of the log's time, so
-            # allow the latest time too. The exception is a read of a stream's idle times, which
-            # goes through the log and sees exactly the log's time.
+            # The leader answers a read using its own clock, which may be ahead of the time recorded
+            # in the log. So allow times up to ``latest``. A read of a stream's idle times is an
+            # exception: it goes through the log, and sees exactly the time recorded there.
             return [] if tells_idle_times(read) else [latest]
         if knows_effects(machine):
             # A script sees exactly the time of its log entry.
             return []
-        # Under earlier versions, the server that was asked runs a script before its log entry is
-        # committed. So the script may have seen any time during the call.
+        # Under earlier versions of the state machine, a server runs a script before the script's
+        # log entry is committed. So the script may have seen any time during the call.
         return [max(0, machine.time - round((returned.seconds - called.seconds) * SECOND)), latest]
 
 
@@ -288,7 +292,12 @@ def fits(reply: Any, expected: Any) -> bool:
 
 
 def _spanning(reply: Any, other: Any) -> Any:
-    """Widen each non-negative integer in *reply* to a range that includes its value in *other*."""
+    """
+    Widen the expected *reply* so that it also covers the integers in the *other* reply.
+
+    Each non-negative integer in *reply* becomes a range. The range extends to the integer at the
+    same position in *other*, but not below 0.
+    """
     match reply, other:
         case int(), int() if reply >= 0:
             return _spanning(range(reply, reply + 1), other)

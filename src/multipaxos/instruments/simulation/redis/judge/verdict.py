@@ -60,10 +60,18 @@ class Verdict:
     copy: SingleCopy
     excuses: Excuses
     forgotten: int
-    """The highest log index up to which some server has forgotten which keys were written."""
+    """
+    A log index. A server may have discarded its record of which keys were written up to this index.
+
+    Servers need that record to check WATCH. This is the highest such index among all servers.
+    """
 
     def check(self) -> None:
-        """Make all checks. Raises UndecidedError if the search for an order gives up."""
+        """
+        Run all checks.
+
+        Raise UndecidedError if the search for a valid order of the calls gives up.
+        """
         check_consistency(self.history)
         answered, indeterminate = self._calls_to_place()
         for call in answered:
@@ -83,10 +91,10 @@ class Verdict:
 
     def _calls_to_place(self) -> tuple[list[RecordedCall], list[RecordedCall]]:
         """
-        Return the calls with a definite reply, and those that may or may not have taken effect.
+        Return two lists: the calls with a definite reply, and the calls with an unknown outcome.
 
-        A call whose refusal is excused, for example by a fault, is in neither list. So the history
-        must contain no write of that call. Subscriptions and HELLO are left out too.
+        A call that was refused for a valid reason, such as a fault, is in neither list. The history
+        must therefore contain no write of that call. Subscriptions and HELLO are also left out.
         """
         answered, indeterminate = [], []
         for call in self.record.calls():
@@ -101,10 +109,12 @@ class Verdict:
 
     def _may_be_aborted(self, call: RecordedCall) -> bool:
         """
-        Tell whether EXEC gave nil, and was allowed to even if no watched key was written.
+        Tell whether *call* is an aborted transaction whose abort needs no write to justify it.
 
-        A server may abort a transaction if it has forgotten which keys were written since the
-        WATCH, or if the cluster began with an earlier version.
+        A server may abort a transaction without any write to a watched key in two cases:
+
+        - The server has forgotten which keys were written since the WATCH.
+        - The cluster started the run with an older version of the command set.
         """
         watch = watches.watch_before(call)
         if watch is None or not watches.is_aborted(call):
@@ -132,11 +142,11 @@ class Verdict:
 
     def _check_pops(self, ways: list[tuple[UnclaimedPop, ...]]) -> None:
         """
-        Check that at least one way of matching calls to writes loses no popped element.
+        Check that no element taken by a blocking pop was lost (invariant I15).
 
-        Each of the *ways* lists the pops whose element no client got and nobody put back.
-
-        This checks invariant I15 in docs/reference/invariants.md.
+        There may be several ways to match the clients' calls to the writes in the history. *ways*
+        has one tuple for each, which lists the pops whose element no client got and nobody put
+        back. The check passes if one of the tuples has no losses except those that are allowed.
         """
         lost = min(([pop for pop in pops if not self._may_be_lost(pop)] for pops in ways), key=len)
         if lost:
@@ -172,7 +182,7 @@ class Verdict:
                 if connection.is_open and not self._may_still_wait(call):
                     wrong = f"{connection.name} has no reply to {shown_call(call)}"
                     raise InvariantViolation(NO_SILENT_WAIT, None, wrong)
-                return  # Its later calls wait behind this one.
+                return  # The connection's later calls wait behind this one, so skip them.
             if call.requests[0][0].endswith(b"SUBSCRIBE"):
                 if not self.excuses.for_error(call):
                     self._check_messages(call)

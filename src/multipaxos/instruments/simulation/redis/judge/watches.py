@@ -17,7 +17,7 @@ def watch_before(call: RecordedCall) -> RecordedCall | None:
     calls = call.connection.calls
     for before in reversed(calls[: calls.index(call)]):
         if before.is_transaction:
-            break  # Its EXEC has ended all earlier watches.
+            break  # The EXEC of that earlier transaction has cancelled any WATCH before it.
         if before.requests[0][0] == b"WATCH":
             return before if before.replies == [OK] else None
     return None
@@ -30,9 +30,10 @@ def is_aborted(call: RecordedCall) -> bool:
 
 def is_written(watch: RecordedCall, history: History, begin: int, end: int) -> bool:
     """
-    Tell whether a key of the WATCH command *watch* is written or removed in part of *history*.
+    Tell whether a watched key was written or removed between two states of *history*.
 
-    The part goes from the state ``history.places[begin]`` to the state ``history.places[end]``.
+    *watch* is the WATCH command that names the keys. The two states are ``history.places[begin]``
+    and ``history.places[end]``.
     """
     database = watch.connection.route.database
     steps = [one for one in history.steps[begin:end] if not one.is_ignored_by_watch]

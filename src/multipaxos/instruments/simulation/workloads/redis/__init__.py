@@ -1,9 +1,12 @@
 """
 Generates the random workload of a simulation with Redis clients. To *draw* is to pick at random.
 
-- ``declared`` draws any command on keys from its declared syntax, with the help of ``usages``.
+The modules of this package:
+
+- ``declared`` draws commands that work on keys, using the syntax that each command declares.
+- ``usages`` draws one of the forms that a command's syntax allows.
 - ``questions`` draws the commands about a connection or a server, such as INFO.
 - ``scripts`` wraps commands in Lua.
 - ``visits`` decides where the commands are sent, and in which way: alone, in a transaction, etc.
-- ``thresholds`` lowers the sizes at which the servers take their rare code paths.
+- ``thresholds`` lowers the servers' size thresholds, so that small requests reach rare code paths.
 """

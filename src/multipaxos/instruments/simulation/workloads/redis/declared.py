@@ -1,4 +1,8 @@
-"""Generates random commands from their declared syntax, so new commands are covered at once."""
+"""
+Generates (*draws*) random Redis commands from the syntax that each command declares.
+
+A newly declared command is therefore tested without any change to this module.
+"""
 
 from collections.abc import Sequence
 from random import Random
@@ -30,15 +34,15 @@ BINARY = (b"\xff\x00", "é".encode(), b"\xc3", MARK + b"QUJD", MARK + b"/w==", "
 """Awkward strings: invalid UTF-8, or bytes that look like the servers' own encodings."""
 KEYS = (b"a", b"b", b"c", b"q", b"q/x:1", b"q/y:2", b"a#readers/r") * 2 + BINARY
 """
-The keys that commands use.
+The keys that the random commands use.
 
-They are few, so that commands often use the same key. Those with a slash are named like the keys of
-the client library's locks.
+There are only a few keys, so that commands often use the same one. The keys with a slash imitate
+the keys in which the project's client library stores its distributed locks.
 """
 HELD = b'{"holder": "ann", "hold": "5f"}'
-"""The value of a lock that is held."""
+"""A value like the one that the client library stores in a lock's key while the lock is held."""
 FREE = b'{"token": 1, "owner": null, "renewals": 0}'
-"""The value of a lock that is free."""
+"""A value like the one that the client library stores in a lock's key while the lock is free."""
 VALUES = (
     b"1",
     b"1",
@@ -56,7 +60,10 @@ VALUES = (
 )
 NUMBERS = (b"0", b"1", b"2", b"5", b"-1", b"-3", b"200")
 ODD = (b"", b"x", b"01", b"9223372036854775807", b"-9223372036854775808", b"NX", b"1e3")
-"""Words that are likely to make a command invalid. One may replace an argument or be appended."""
+"""
+Arguments that are likely to make a command invalid. Occasionally, one of them is appended to a
+random command or replaces one of that command's arguments.
+"""
 
 MEMBERS = (b"a", b"b", b"c", b"1", b"", b"a\t\n", b"\xff\x00", "é".encode(), MARK + b"/w==")
 SCORES = (b"0", b"1", b"1", b"2", b"-3", b"2.5", b"0.1", b"1e20", b"inf", b"-inf")
@@ -94,9 +101,9 @@ FILLINGS: list[Words] = [
     (b"GEOADD", b"ag", *_PLACED),
 ]
 """
-Commands that create data of each type.
+Commands that fill a few keys with data, at least one key for each data type.
 
-Most random commands then use one of these keys, of the type that they work on.
+A random command usually gets one of the filled keys that has the right type for the command.
 """
 ON_STREAMS = streams.COMMANDS | stream_groups.COMMANDS | stream_reports.COMMANDS
 _TABLES = (
@@ -126,7 +133,7 @@ def fillings_for(name: str) -> list[Words]:
 
 
 def key_of(filling: Words) -> bytes:
-    """Return the key of one of the FILLINGS."""
+    """Return the key that *filling*, one of the commands in FILLINGS, writes to."""
     return filling[{b"XGROUP": 2, b"XREADGROUP": -2}.get(filling[0], 1)]
 
 
@@ -156,12 +163,13 @@ BY_NAME: dict[str, Sequence[bytes]] = {
     **dict.fromkeys(("value", "expected", "new", "message"), VALUES),
 }
 """
-The choices for an argument, by its name in a usage line. Any other argument gets a number.
+The values to pick from for each argument, keyed by the argument's name in the command's syntax.
 
-An entry such as ``SETBIT offset`` applies to one command only.
+An entry such as ``SETBIT offset`` applies to one command only. An argument that is not listed here
+gets a number, unless it is a key, a time or the bound of a range.
 """
 NOW_MILLISECONDS = 1_800_000_000_000
-"""The Unix time, in milliseconds, near which all absolute times in commands lie."""
+"""A Unix time in milliseconds. The absolute times in random commands are close to it by default."""
 DAY = 86_400_000
 IDS = (b"0", b"1-1", b"1-1", b"2", b"2", b"2-1", b"3", b"3-1")
 HIGHEST_ID = b"%d-%d" % (2**64 - 1, 2**64 - 1)
@@ -187,10 +195,15 @@ class Drawing:
     """Draws random commands."""
 
     def __init__(self, rng: Random, commands: Commands, *, milliseconds: int = 1000) -> None:
-        """Draw from these *commands*. *milliseconds* is the unit of the durations in arguments."""
+        """
+        Prepare to pick at random among *commands*.
+
+        Random durations, such as the argument of EXPIRE, are small multiples of one time span.
+        *milliseconds* is the length of that span.
+        """
         self.rng, self.commands, self.milliseconds = rng, commands, milliseconds
         self.now = NOW_MILLISECONDS
-        """The Unix time, in milliseconds, from which absolute times are counted."""
+        """The Unix time in milliseconds around which arguments such as EXPIREAT's are picked."""
         self.longer = 0
         """The milliseconds that are added to each relative time, such as the argument of EXPIRE."""
         self._ends: Sequence[bytes] = NUMBERS
@@ -199,7 +212,11 @@ class Drawing:
         self._weights = [1 if one.clears else 4 if one.reads else 8 for one in commands.values()]
 
     def command(self, name: str | None = None) -> Words:
-        """Return the command *name*, or a random one, with random arguments. It may be invalid."""
+        """
+        Return a command with random arguments, which may be invalid.
+
+        *name* says which command to build. If it is None, the command is picked at random.
+        """
         rng = self.rng
         name = name or rng.choices(list(self.commands), self._weights)[0]
         syntax = self.commands[name].syntax
@@ -219,7 +236,7 @@ class Drawing:
         return (name.encode(), *words)
 
     def _names(self, syntax: Syntax) -> list[str]:
-        """Return a command's keywords, and placeholders in lower case for its other arguments."""
+        """Pick a random form of *syntax*. Return its keywords and its lower-case argument names."""
         repetitions = self._repetitions()
         _, *names = drawn_names(syntax.usage, self.rng, repetitions)
         drawn = [DRAW] * (DRAW in syntax.options) + ["draw"] * syntax.draws

@@ -17,7 +17,10 @@ from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.texts import text_of
 
 WRITING = ("EVAL", "MULTIPAXOS PROXY", "MULTIPAXOS RECOVER", "MULTIPAXOS RULES")
-"""The commands that are never generated here, because their writes would fail the final checks."""
+"""
+The commands that this module never generates, because they write. The checks at the end of a
+simulation do not expect those writes, and would fail.
+"""
 DISTURBING = ("CLIENT KILL", "MULTIPAXOS HANDOVER")
 """The commands that disturb other clients, and so are sent only in runs with faults."""
 _USAGES = [row.form.usage for rows in TABLE.values() for row in rows.values()]
@@ -25,9 +28,9 @@ QUESTIONS = [usage for usage in _USAGES if not usage.startswith(WRITING + DISTUR
 DISTURBANCES = [usage for usage in _USAGES if usage.startswith(DISTURBING)]
 _OWN_WEIGHT = 4
 """
-The weight of a MULTIPAXOS command in the random choice, where other commands have 1.
+The weight of each MULTIPAXOS subcommand when a command is picked at random. Others have weight 1.
 
-It is higher because these commands run more code.
+The MULTIPAXOS subcommands are picked more often because they exercise more of the server's code.
 """
 _READS = [name for name in COMMANDS if Dictionary().is_read((name,))]
 
@@ -45,7 +48,7 @@ _BY_NAME: Mapping[str, Sequence[bytes]] = {
     "channel": (b"c1", b"c2"),
     **dict.fromkeys(("key", "prefix"), (b"a", b"q", b"")),
 }
-"""The choices for an argument, by its name in a usage line."""
+"""The values to pick from for each argument, keyed by the argument's name in a command's syntax."""
 
 
 def draw_questions(drawing: Drawing, usages: Sequence[str]) -> list[Words]:
@@ -62,7 +65,11 @@ def draw_questions(drawing: Drawing, usages: Sequence[str]) -> list[Words]:
 
 
 def _with_usage(drawing: Drawing, usage: str) -> Words:
-    """Return a request with this *usage*. An argument without a known name is a number."""
+    """
+    Return a random request that follows the syntax line *usage*.
+
+    If there are no values to pick from for an argument's name, that argument gets a small number.
+    """
     rng = drawing.rng
     usage = usage.replace("command [argument ...]", "command")
     words: list[bytes] = []
@@ -79,7 +86,11 @@ def _with_usage(drawing: Drawing, usage: str) -> Words:
 
 
 def _read(drawing: Drawing) -> Words:
-    """Return one read, or three in one MULTIPAXOS TOGETHER, as the client library batches them."""
+    """
+    Return a random read command, or a batch of three reads.
+
+    The batch is one MULTIPAXOS TOGETHER command, which is how the client library sends batches.
+    """
     reads = [drawing.command(name) for name in drawing.rng.choices(_READS, k=3)]
     if drawing.rng.choice((True, False)):
         return reads[0]

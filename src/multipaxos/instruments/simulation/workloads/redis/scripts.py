@@ -1,8 +1,8 @@
 """
-The Lua scripts of simulated clients. Their arguments are any commands, which they run in order.
+The Lua scripts that simulated clients send. Each takes Redis commands as arguments and runs them.
 
-A script returns the list of its commands' replies. Each command ends with the word ``;``. Two more
-words make a script depend on what it reads:
+A script runs the commands in order, and returns the list of their replies. In the arguments, ``;``
+ends each command. Two other special arguments make a script depend on the data that it reads:
 
 - ``@`` stands for the last string that a command has returned.
 - A command that begins with ``?`` runs only if the command before it has returned a string.
@@ -39,7 +39,7 @@ return %(replies)b
 
 
 class Script(NamedTuple):
-    """One variant of the template above."""
+    """A Lua script that was built from ``_TEMPLATE``."""
 
     source: bytes
     raises: bool
@@ -79,11 +79,11 @@ SCRIPTS = (
     _script(replies=b"cmsgpack.unpack(cmsgpack.pack({all = replies})).all"),
 )
 BY_FIRST_ARGUMENT = {name: one for one in SCRIPTS for name in (one.source, one.digest)}
-"""Each script, by its source (the first argument of EVAL) and by its digest (that of EVALSHA)."""
+"""Finds a script by its source, as sent with EVAL, or by its digest, as sent with EVALSHA."""
 
 
 def arguments_for(commands: Sequence[Words], keys: Sequence[bytes] = ()) -> Words:
-    """Return the arguments of EVAL after the script: *keys* with their count, and *commands*."""
+    """Return the arguments that follow the script in EVAL: the key count, *keys* and *commands*."""
     words = (word for command in commands for word in (*command, END))
     return b"%d" % len(keys), *keys, *words
 

@@ -83,9 +83,9 @@ THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     "proxy.upstream.WAITS_TOGETHER": (1, 2),
 }
 """
-The choices for each threshold's tight value, by the path of its constant.
+Maps the dotted path of each threshold constant to the very low values that a run may give it.
 
-A threshold only selects a code path, so clients must see no difference when it is tight.
+A threshold only selects a code path, so clients must see no difference when it is lowered.
 """
 
 
@@ -94,7 +94,7 @@ class Limit:
     """A limit that clients may notice if it is tight."""
 
     values: Mapping[str, tuple[float, ...]]
-    """The tight values of its constants, which are lowered together."""
+    """Maps each constant behind this limit to the low values to pick from. All are set together."""
     errors: tuple[str, ...] = ()
     """Substrings of the errors that it may cause."""
     drops: bool = False
@@ -107,7 +107,8 @@ class Limit:
 
 LIMITS: tuple[Limit, ...] = (
     Limit(
-        # The default quota is 2,048 MiB, so this makes it 2 to 8 KiB.
+        # Shrink the constant for one MiB to a few bytes. The default memory quota of 2,048 MiB
+        # then becomes 2 to 8 KiB.
         {"machines.keyspace.quota.MIB": (1, 2, 4)},
         errors=("OOM",),
         share=0.35,
@@ -149,11 +150,15 @@ OF_SETTINGS = {"queue_max": ("REFUSED busy",), "sessions_max": ("REFUSED busy", 
 """For each setting of a server, substrings of the errors that it may cause if it is tight."""
 
 TIGHTNESS = (0.0, 0.2, 0.5, 0.9)
-"""The choices for the share of the thresholds that are tight in a run."""
+"""Each run picks one of these numbers as the probability that any given threshold is lowered."""
 
 
 def draw_thresholds(seed: int) -> tuple[dict[str, float], list[Limit]]:
-    """Return the tight value of each constant that a run lowers, and the LIMITS that it lowers."""
+    """
+    Pick at random which thresholds and limits the run with this *seed* lowers.
+
+    Return the new value of each lowered constant, and the entries of LIMITS that were picked.
+    """
     rng = Random(f"{seed}/thresholds")
     tightness = rng.choice(TIGHTNESS)
     limits = [limit for limit in LIMITS if rng.random() < limit.share]
@@ -169,5 +174,5 @@ def errors_of(settings: Iterable[str]) -> list[str]:
 
 
 def has_usual_pages(seed: int) -> bool:
-    """Tell whether the run with this *seed* keeps the default sizes of a collection's pages."""
+    """Tell whether the run with this *seed* keeps the default size of collection tree nodes."""
     return not any(name.startswith("machines.collections") for name in draw_thresholds(seed)[0])

@@ -9,10 +9,10 @@ from multipaxos.machines.declaring.usage import Options, Parts, Repetition, Usag
 
 def drawn_names(usage: Usage, rng: Random, repetitions: int) -> list[str]:
     """
-    Return the words of a command with this *usage*, but with names in place of its arguments.
+    Return one random form that *usage* allows, as a list of keywords and argument names.
 
-    Each repeatable part gets *repetitions* more than its minimum. The arguments that a server adds
-    by itself, such as the time, are left out.
+    A part that can be repeated appears its minimum number of times, plus *repetitions* times. The
+    arguments that a server adds by itself, such as the time, are left out.
     """
     variants = [parts for parts in usage.variants if parts != ["HELP"]]
     return [*_names_in([usage.name, *rng.choice(variants or usage.variants)], rng, repetitions)]
@@ -30,7 +30,11 @@ def _names_in(parts: Parts, rng: Random, repetitions: int) -> Iterator[str]:
 
 
 def _some_of(options: Options, rng: Random) -> list[Parts]:
-    """Return the required *options* and up to two others, shuffled. They may be contradictory."""
+    """
+    Return the required options and up to two random optional ones, shuffled.
+
+    The returned options may contradict each other.
+    """
     optional = [
         alternative
         for brackets in options.brackets

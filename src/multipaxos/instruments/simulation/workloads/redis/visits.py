@@ -1,9 +1,10 @@
 """
-Generates what the Redis clients of one simulation (a *run*) send.
+Generates the requests that the Redis clients send in one simulation (a *run*).
 
-A *visit* is what one client does in one go. Its *way* is its kind, such as a single command, a
-pipeline or a transaction. Visits may use any command, but only a small set of keys, so they
-conflict often. To *draw* is to pick at random.
+A *visit* is the series of requests that one client sends in one go. The *way* of a visit is its
+kind, such as a single command, a pipeline or a transaction. To *draw* is to pick at random.
+
+Visits may use any command, but only a small set of keys, so they conflict often.
 
 Each run draws its own weights for the commands and the ways, so a command that is frequent in one
 run may be absent from another.
@@ -71,11 +72,17 @@ WAYS: Mapping[str, float] = {
     "switch master": 0.08,
     "restart": 0.03,
 }
-"""The usual weight of each kind of visit. The last four are the actions of an operator."""
+"""
+The base weight of each kind of visit in the random choice. The last four kinds are actions of an
+operator rather than of an ordinary client.
+"""
 EMPHASES = (0, 1, 1, 1, 4)
-"""The factors by which a run may multiply a way's usual weight. It picks one for each way."""
+"""A run multiplies the weight of each kind of visit by a factor picked from this list."""
 FAMILY_EMPHASES = (0, 0, 1, 1, 8)
-"""The factors by which a run may multiply the weights of a family of commands, such as hashes."""
+"""
+For each family of commands, such as the hash commands, a run picks one of these factors. The factor
+scales how often the family's commands are generated.
+"""
 
 CHANNELS, PATTERNS = (b"c1", b"c2"), (b"c*", b"?1")
 PAUSES_SECONDS = (0.0, 0.0, 0.003, 0.03, 0.2)
@@ -94,22 +101,24 @@ Visits that block or subscribe have higher shares, which :func:`draw_visits` set
 """
 TOLD = (0.0, 0.0, 0.1)
 """
-The choices for the share of visits that get a check for stale reads.
+Each run picks one of these numbers as the probability that a visit is checked for stale reads.
 
-After each reply to such a visit, other clients read the visit's keys at every server.
+In that check, whenever the visit's client gets a reply, other clients read the visit's keys at
+every server.
 """
 EXPIRING = (0.0, 0.1, 0.5)
 """The choices for the share of visits that end by giving one of their keys an expiry."""
 LIFETIMES_MILLISECONDS = (30, 300, 60_000, 60_000)
 FILLED = 0.1
-"""The share of commands before which their client creates fresh data of the right type."""
+"""The probability that a client first creates fresh data of the type that its command works on."""
 SCRIPTED = 0.15
-"""The share of scripts among the commands of a pipeline or a transaction."""
+"""The probability that a request in a pipeline or a transaction is a Lua script."""
 ECHOED = 0.05
 """
-The share of ECHO among the requests of a pipeline or a transaction that are not scripts.
+The probability that a request in a pipeline or a transaction is an ECHO, if it is not a script.
 
-A server answers ECHO without the replicated log, but must still keep the replies in order.
+ECHO tests the order of replies: a server answers it without using the replicated log, but must not
+let that answer overtake earlier ones.
 """
 LENGTHS = (0, 0, 0, 0, 0, 0, 40, 40, 300, 2000)
 """The choices for the number of bytes with which an element or a value is padded."""
@@ -118,40 +127,49 @@ FORGERIES = tuple(
     for additions in (Additions(database=1), Additions(reserve=2**40))
 )
 """
-Values that look like the extra argument in which a server notes a command's database or limits.
+Values that imitate an internal argument, which servers append to a command to record the command's
+database or limits.
 
-Servers must treat them as ordinary values when a client sends them.
+Clients send these values to test that servers treat them as ordinary data.
 """
 
 LAST_WAITS = (("subscribe", (b"PSUBSCRIBE", b"c*")), ("wait", (b"BLPOP", b"last", b"0")))
-"""The visits that each server and proxy gets when the faults end, as pairs of way and request."""
+"""
+The blocking and subscribing requests that are sent to each server and proxy after the simulation
+has stopped injecting faults. Each entry is a pair: the kind of visit, and the request.
+"""
 LAST_WRITES = (
     *((verb, channel, b"last") for verb in (b"PUBLISH", b"SPUBLISH") for channel in CHANNELS),
     (b"RPUSH", b"last", *[b"element"] * 5),
 )
-"""The writes that wake up the clients of LAST_WAITS."""
+"""The commands that wake up the clients that are blocked or subscribed through LAST_WAITS."""
 _READING_ALL = "GET", "LRANGE 0 -1", "HGETALL", "SMEMBERS", "ZRANGE 0 -1 WITHSCORES", "XRANGE - +"
 
 _ON_KEYS = frozenset({"alone", "series", "pipeline", "transaction", "watch", "script", "filling"})
-"""The kinds of visit that work on keys, and after which the connection takes more commands."""
+"""The kinds of visit that work on keys and leave the connection ready for another command."""
 _CONTENTS = frozenset({"value", "element", "member", "field"})
 _MACHINE = Dictionary()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Visit(Request):
-    """What one client does in one go. The inherited *command* only holds the name of its way."""
+    """
+    The requests that one client sends in one go.
+
+    The inherited field ``command`` holds no real command, only the kind of visit, such as "watch".
+    """
 
     rounds: tuple[tuple[Words, ...], ...] = ()
     """The requests, in groups. A group is sent as a pipeline once the previous one is answered."""
     pause_seconds: float = 0.0
-    """The time between two rounds."""
+    """The pause between two groups of requests in ``rounds``."""
     news: Words = ()
     """
-    A read of the visit's keys, which other clients send to every server right after a reply.
+    A command that checks for stale reads, or an empty tuple if this visit has no such check.
 
-    The read exposes a server that still returns an older state than this visit's client has seen.
-    It is empty if the visit has no such check.
+    The command reads this visit's keys. Right after the visit's client gets a reply, other clients
+    send the command to every server. This exposes a server that returns an older state than the
+    visit's client has already seen.
     """
     database: int = 0
     resp: int = 2
@@ -172,10 +190,10 @@ class Visit(Request):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mix:
-    """The commands and ways that one value of the option ``--focus`` makes frequent."""
+    """A workload profile, selected with ``--focus``: which commands and visits are frequent."""
 
     families: tuple[ModuleType, ...] = ()
-    """The modules whose commands are drawn; empty for all."""
+    """The modules that declare the commands to generate. If empty, any command may be generated."""
     ways: tuple[str, ...] = ()
     """The kinds of visit that are made frequent: their weights get the largest of the EMPHASES."""
     proxied: tuple[float, ...] = (0.0, 0.4, 0.4, 1.0)
@@ -198,11 +216,11 @@ MIXES: Mapping[str, Mix] = {
     ),
     "proxy": Mix(ways=("wait", "publish", "subscribe"), proxied=(1.0,)),
 }
-"""The mix for each value of ``--focus`` that simulates Redis clients."""
+"""Maps each value of ``--focus`` that simulates Redis clients to its workload profile."""
 
 
 def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Visit]:
-    """Yield a visit at the time of each of the *requests*."""
+    """Yield one random visit for each of the *requests*, due at the same time as that request."""
     rng = Random(f"{seed}/visits")
     ways = {
         way: weight * (max(EMPHASES) if way in mix.ways else rng.choice(EMPHASES))
@@ -238,7 +256,7 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
 
 
 def reading_all(state: Entries, database: int) -> list[Words]:
-    """Return requests that read all that a *database* of *state* holds, whatever its type."""
+    """Return requests that read every key in one *database* of *state*, whatever the key's type."""
     keys = _MACHINE.apply(entries_of(state, database), ("KEYS", "*"))[1]
     assert isinstance(keys, tuple), "that is what KEYS returns"
     reads = [read.encode().split() for read in _READING_ALL]
@@ -267,7 +285,7 @@ class _Visitor(Drawing):
         self._count = 0
 
     def rounds(self, way: str) -> Sequence[Sequence[Words]]:  # noqa: C901, PLR0911, PLR0912 - by way
-        """Return the requests of a visit of this *way*, in groups that are each sent together."""
+        """Return the requests for a visit of the kind *way*, in groups. A group is one pipeline."""
         rng = self.rng
         match way:
             case "alone":
@@ -290,7 +308,8 @@ class _Visitor(Drawing):
             case "wait":
                 wait = self._wait()
                 fillings = self._fillings_for(wait, share=0.5)
-                # A queue's worker pops again after it got data, so repeat the blocking command.
+                # If data is created first, send the blocking command three times, to imitate a
+                # worker that pops from its queue again after each item.
                 return [fillings, *[[wait]] * 3] if fillings else [[wait]]
             case "publish":
                 return [[self.command(rng.choice(("PUBLISH", "PUBLISH", "SPUBLISH")))]]
@@ -307,7 +326,11 @@ class _Visitor(Drawing):
                 return []
 
     def _commands(self, count: int) -> list[Words]:
-        """Return *count* non-blocking commands, perhaps after others that create data for them."""
+        """
+        Return *count* random non-blocking commands.
+
+        Sometimes the list begins with extra commands, which create data for the first random one.
+        """
         drawn = [self._never_waiting() for _ in range(count)]
         return [*self._fillings_for(drawn[0], FILLED), *drawn]
 
@@ -324,7 +347,7 @@ class _Visitor(Drawing):
         return command
 
     def _watch(self) -> list[list[Words]]:
-        """Return rounds with a WATCH, perhaps a command on the watched keys, and a transaction."""
+        """Return groups of requests: WATCH, perhaps a command on a watched key, then MULTI/EXEC."""
         transaction, between = self._transaction(), self._never_waiting()
         if self.rng.random() < 0.4:
             watch = [*self._fillings_for(between, 0.5), (b"WATCH", *self.keys_in([between]))]
@@ -333,7 +356,7 @@ class _Visitor(Drawing):
         return self.rng.choice(([watch, transaction], [watch, transaction], [watch + transaction]))
 
     def _poll(self) -> list[list[Words]]:
-        """Return rounds that set a key to expire within 30 ms, and then read it five times."""
+        """Return groups of requests that set a key to expire within 30 ms, then read it 5 times."""
         rng = self.rng
         key, milliseconds = rng.choice(self._keys), b"%d" % rng.randrange(1, 30)
         read, script = (b"GET", key), rng.choice(scripts.SCRIPTS)
@@ -343,7 +366,7 @@ class _Visitor(Drawing):
         return [[(b"PSETEX", key, milliseconds, b"1")], *[rng.choice(ways)] * 5]
 
     def _step(self) -> Words:
-        """Return a request for a pipeline or a series."""
+        """Return one random request that does not block: a Lua script, an ECHO or any command."""
         return self._other_than_command() or self._never_waiting()
 
     def _transaction(self) -> list[Words]:
@@ -353,13 +376,17 @@ class _Visitor(Drawing):
         return [(b"MULTI",), *steps, (b"EXEC",)]
 
     def _other_than_command(self, by_digest: float = 0.5) -> Words | None:
-        """Return a script or an ECHO with the probabilities SCRIPTED and ECHOED; otherwise None."""
+        """
+        Occasionally return a Lua script or an ECHO. Otherwise return None.
+
+        *by_digest* is the probability that a script is sent with EVALSHA rather than EVAL.
+        """
         if self.rng.random() < SCRIPTED:
             return self._script(by_digest)
         return (b"ECHO", self._new_value()) if self.rng.random() < ECHOED else None
 
     def _loaded(self, call: Words) -> list[list[Words]]:
-        """Return the rounds for a script's *call*. One time in ten, SCRIPT LOAD comes first."""
+        """Return *call* as a group of one request. One time in ten, put SCRIPT LOAD before it."""
         load = b"SCRIPT", b"LOAD", scripts.BY_FIRST_ARGUMENT[call[1]].source
         return [[load], [call]] if self.rng.random() < 0.1 else [[call]]
 
@@ -382,7 +409,7 @@ class _Visitor(Drawing):
         return command
 
     def expiry_for(self, requests: Sequence[Words]) -> Words:
-        """Return a command that gives a key of *requests* an expiry."""
+        """Return a PEXPIRE command for a key, if possible one that occurs in *requests*."""
         milliseconds = self.rng.choice(LIFETIMES_MILLISECONDS)
         return b"PEXPIRE", self.keys_in(requests)[0], b"%d" % milliseconds
 
@@ -401,7 +428,12 @@ class _Visitor(Drawing):
 
     @override
     def command(self, name: str | None = None) -> Words:
-        """Return a random command, without the DRAW option (a random number) that servers add."""
+        """
+        Return a random command, as a client would send it.
+
+        The base class may add the internal option DRAW, which gives a command such as SPOP its
+        random number. Remove that option, because the server adds it by itself.
+        """
         command = super().command(name)
         return command[:-2] if DRAW.encode() in command[-2:-1] else command
 
@@ -420,8 +452,8 @@ class _Visitor(Drawing):
         if name == "message" or (name in _CONTENTS and rng.random() < 0.4):
             return rng.choice(FORGERIES) if rng.random() < 0.05 else self._new_value()
         if word == b"~" and not self._has_usual_pages:
-            # An approximate trim removes whole tree nodes of a stream. This run has changed their
-            # size, so the result could not be predicted.
+            # An approximate trim (~) removes whole tree nodes of a stream. This run has changed the
+            # node size, so the result could not be predicted. Ask for an exact trim (=) instead.
             return b"="
         if (syntax.name, name) == ("XREAD", "id") and rng.random() < 0.5:
             return b"$"
@@ -441,7 +473,7 @@ def _family(name: str) -> str:
 
 
 def _fills_for(wait: str, drawn: set[str]) -> bool:
-    """Tell whether any of the *drawn* commands can wake up the blocking command *wait*."""
+    """Tell whether a command named in *drawn* can wake up the blocking command named *wait*."""
     return any(filling[0].decode() in drawn for filling in declared.fillings_for(wait))
 
 
