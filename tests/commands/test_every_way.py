@@ -57,7 +57,7 @@ ROOM = 1200
 """The bytes that the quota leaves for the drawn keys."""
 BALLAST: Words = (b"SET", b"~", b"x" * (MIB - ROOM - ENTRY_BYTES - 1))
 PAUSE_SECONDS = 0.7
-IN_TURN = (b"0", b"1", b"0", b"1", b"15")
+DATABASES_IN_TURN = (b"0", b"1", b"0", b"1", b"15")
 """The databases of the groups of commands."""
 SETTINGS: list[list[Words]] = [
     [(b"SET", b"a", FREE), (b"LOCK", b"a", b"q", b"q/x:1", HELD, b"9000")],
@@ -157,7 +157,7 @@ def is_over_quota(reply: Any) -> bool:
 
 def within_the_quota(store: Store, groups: Iterator[list[Words]]) -> Iterator[list[Words]]:
     """Yield *groups*, each cut before a command that exceeds the quota, or else after it."""
-    for group, database in zip(groups, cycle(IN_TURN)):
+    for group, database in zip(groups, cycle(DATABASES_IN_TURN)):
         pause(store)
         store.send([(b"SELECT", database)])
         for place, command in enumerate(group):
@@ -175,7 +175,7 @@ def test_all_ways_give_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> N
     day = drawing.now
     groups = [*within_the_quota(started(monkeypatch, day), drawn(seed, drawing))]
     store = started(monkeypatch, day)
-    expected = [play(store, WAYS["alone"], *each) for each in zip(groups, cycle(IN_TURN))]
+    expected = [play(store, WAYS["alone"], *each) for each in zip(groups, cycle(DATABASES_IN_TURN))]
     assert replayed(store) == store.server.replica.snapshot
 
     direct = [(name, False) for name in WAYS if name != "alone"]
@@ -183,7 +183,7 @@ def test_all_ways_give_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> N
         store = started(monkeypatch, day)
         if has_proxy:
             store.use_proxy()
-        for group, alone, database in zip(groups, expected, cycle(IN_TURN)):
+        for group, alone, database in zip(groups, expected, cycle(DATABASES_IN_TURN)):
             # The reserve judges a request as a whole, so it may refuse what it grants in parts.
             needs_parts = name in AT_ONCE and alone.size > MIB and len(group) > 1
             found = play(store, WAYS["alone" if needs_parts else name], group, database)

@@ -99,7 +99,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "than 1 GiB of memory takes one argument for each "
             "<front_end.commands.request_reader.MEMORY_PER_ARGUMENT> bytes of it, and requests "
             "of up to 1/<front_end.commands.request_reader.MEMORY_PER_BYTE> of it. A request of "
-            "more than <front_end.commands.request_reader.PASSED_BYTES_MAX> bytes also ends its "
+            "more than <front_end.commands.request_reader.SKIPPED_BYTES_MAX> bytes also ends its "
             "connection."
         ),
         "An inline request: <front_end.commands.request_reader.LINE_BYTES_MAX> bytes.",
@@ -206,7 +206,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
 INTERNAL = frozenset(
     {
         "TIME_MAX",
-        "PASSED_ARGUMENTS_MAX",
+        "SKIPPED_ARGUMENTS_MAX",
         "SUBJECTS_MAX",
         "UNPACKED_BYTES_MAX",
         "WORDS_WORK_MAX",
@@ -325,7 +325,7 @@ INTERNAL = frozenset(
         "LEASE_SECONDS_MAX",
         "LINKS_MAX",
         "LINK_CHARACTERS_MAX",
-        "SHORT_LINKS_MAX",
+        "CACHED_LINKS_MAX",
         "SLOW_LINKS_MAX",
         "WINDOW_CHARACTERS_MAX",
         "WINDOW_LINKS_MAX",

@@ -33,7 +33,7 @@ from multipaxos.runtime.node.alarms import (
     FREE_PART,
     FULL_PART,
     MISCONFIGURATIONS,
-    SLOW_SAVES,
+    SLOW_SAVES_SHARE,
     STATES_FREE,
 )
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS
@@ -156,7 +156,7 @@ def test_the_status_tells_the_same_alarms_by_the_same_thresholds() -> None:
     assert set(re.findall(r'"(Multipaxos\w+)"', source)) == of_servers
     assert f"[{ALARM_SECONDS // 60}m]" in rules["MultipaxosInternalError"]
     assert rules["MultipaxosServerBehind"].endswith(f"> {BEHIND_SECONDS:g}")
-    assert rules["MultipaxosSlowSaves"].startswith(f"histogram_quantile({1 - SLOW_SAVES:g}, ")
+    assert rules["MultipaxosSlowSaves"].startswith(f"histogram_quantile({1 - SLOW_SAVES_SHARE:g}, ")
     assert rules["MultipaxosSlowSaves"].endswith(f"> {SLOW_SAVE_SECONDS}")
     assert (
         f"({CLOCKS} * multipaxos_clock_rate_error + {CLOCK_NOISE})"

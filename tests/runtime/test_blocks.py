@@ -248,7 +248,7 @@ def test_obsolete_blocks_are_not_needed_to_load(
     """Each checkpoint deletes a few of them."""
     monkeypatch.setattr(f"{STORAGES}.blocks.GARBAGE_BYTES_MIN", 0)
     monkeypatch.setattr(f"{STORAGES}.blocks.BLOCK_BYTES", 100)
-    monkeypatch.setattr(f"{STORAGES}.blocks.DELETED_PER_SAVE", 1)
+    monkeypatch.setattr(f"{STORAGES}.blocks.DELETED_TOGETHER", 1)
     state = saved(tmp_path, list(sets(*[(f"k{n % 9}", str(n) * 50) for n in range(200)])))
 
     rows(tmp_path, "DELETE FROM blocks WHERE number < (SELECT blocks_from FROM snapshot)")

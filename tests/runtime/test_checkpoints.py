@@ -203,8 +203,8 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(f"{storages}.link_rows.CHECKPOINT_BYTES_OF_LARGE", 400)
     monkeypatch.setattr(f"{storages}.blocks.BLOCK_BYTES", 50)
     monkeypatch.setattr(f"{storages}.blocks.GARBAGE_BYTES_MIN", 100)
-    monkeypatch.setattr(f"{storages}.blocks.DELETED_PER_SAVE", 2)
-    monkeypatch.setattr(f"{storages}.link_rows.DELETED_PER_SAVE", 2)
+    monkeypatch.setattr(f"{storages}.blocks.DELETED_TOGETHER", 2)
+    monkeypatch.setattr(f"{storages}.link_rows.DELETED_TOGETHER", 2)
 
 
 steps = st.tuples(

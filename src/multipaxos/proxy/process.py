@@ -34,7 +34,7 @@ from multipaxos.proxy.wires import TcpWire, TlsWire
 from multipaxos.runtime.node.operator_log import LOGGER, release
 from multipaxos.runtime.operations.exit_deadline import exit_at_the_latest
 from multipaxos.runtime.operations.json_log import MESSAGE, line_of_json, speak_json
-from multipaxos.runtime.operations.log_output import free_output
+from multipaxos.runtime.operations.log_output import make_output_nonblocking
 from multipaxos.runtime.operations.printed_log import print_log
 from multipaxos.runtime.operations.service_manager import ServiceManager
 from multipaxos.runtime.operations.standard_input import heed_input
@@ -152,10 +152,12 @@ class ProxyProcess:
 
     def _begin_log(self) -> None:
         if self._options.log_format == "json":
-            free_output(lambda words: line_of_json("proxy", "warning", MESSAGE, words, {}))
+            make_output_nonblocking(
+                lambda words: line_of_json("proxy", "warning", MESSAGE, words, {})
+            )
             speak_json("proxy")
         else:
-            free_output()
+            make_output_nonblocking()
         print_log()
         observer: Any = self._watch_log
         globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False, discardBuffer=True)

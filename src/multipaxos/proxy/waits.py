@@ -13,7 +13,7 @@ from itertools import count
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.front_end.commands.relayed import Await, Leave
 from multipaxos.front_end.requests.pops import Pops, Waiter
-from multipaxos.machines.commands.waits import looks_for, pinned
+from multipaxos.machines.commands.waits import pinned, reads_of_last_ids
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Failure
 from multipaxos.proxy.requests import Requests
@@ -58,7 +58,7 @@ class Waits:
         """Register the blocked *waiter*, and ask a server to say when its pop may succeed."""
         ends_at = self._clock.seconds() + waiter.wait.seconds
         self._places[waiter] = _Place(next(self._tickets), ends_at)
-        if reads := looks_for(waiter.command):
+        if reads := reads_of_last_ids(waiter.command):
             # For XREAD, first replace each ``$`` by the stream's current last id. If the wait were
             # sent to another server after a failover, ``$`` would stand for a later entry there,
             # and the entries in between would be missed.
@@ -108,7 +108,7 @@ class Waits:
 
     def _popped(self, waiter: Waiter, outcome: Outcome) -> None:
         waiter.pop = None
-        if _is_nil(outcome) and not waiter.is_up:
+        if _is_nil(outcome) and not waiter.is_timed_out:
             self._wait(waiter)
         else:
             self._end(waiter, outcome)

@@ -32,7 +32,7 @@ from multipaxos.runtime.operations.json_log import (
     line_of_json,
     speak_json,
 )
-from multipaxos.runtime.operations.log_output import free_output
+from multipaxos.runtime.operations.log_output import make_output_nonblocking
 from multipaxos.runtime.operations.printed_log import print_log
 from multipaxos.runtime.operations.service_manager import ServiceManager
 from multipaxos.runtime.operations.standard_input import heed_input
@@ -62,10 +62,12 @@ def run_server(options: ServerOptions) -> int:
     """
     save_addresses()
     if options.log_format == "json":
-        free_output(lambda words: line_of_json(options.uid, "warning", MESSAGE, words, {}))
+        make_output_nonblocking(
+            lambda words: line_of_json(options.uid, "warning", MESSAGE, words, {})
+        )
         speak_json(options.uid)
     else:
-        free_output()
+        make_output_nonblocking()
     print_log()
     process = _Process(options)
     process.end_at_signals()

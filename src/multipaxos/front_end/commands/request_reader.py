@@ -39,12 +39,12 @@ STRANGERS_ARGUMENTS_MAX = 10
 """The limit on the number of arguments before authentication, as in Redis."""
 STRANGERS_ARGUMENT_BYTES_MAX = 16 * 1024
 """The size limit of an argument before authentication, as in Redis."""
-PASSED_ARGUMENTS_MAX = 2**31 - 1
+SKIPPED_ARGUMENTS_MAX = 2**31 - 1
 """
 The largest number of arguments for which an oversized request is merely skipped. If a request
 announces more, the connection is closed, as in Redis.
 """
-PASSED_BYTES_MAX = 512 * 1024 * 1024
+SKIPPED_BYTES_MAX = 512 * 1024 * 1024
 """
 The largest size, in bytes, for which an oversized request is merely skipped. If a request is
 larger, the connection is closed, as in Redis.
@@ -416,9 +416,9 @@ class _Headers:
 
     def _exceed(self, size: int, what: str, most: int, remedy: str, limits: Limits) -> None:
         """Mark the request to be skipped; raise RequestError if the connection must close."""
-        kind, passed_max = "bulk", PASSED_BYTES_MAX
+        kind, passed_max = "bulk", SKIPPED_BYTES_MAX
         if what == "arguments":
-            kind, passed_max = "multibulk", PASSED_ARGUMENTS_MAX
+            kind, passed_max = "multibulk", SKIPPED_ARGUMENTS_MAX
         if limits.are_strangers:
             raise RequestError(f"Protocol error: unauthenticated {kind} length")
         if size > passed_max:

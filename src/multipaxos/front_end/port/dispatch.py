@@ -169,7 +169,7 @@ class Dispatcher:
         if self.waiter is not None and self.waiter.pop is None:
             self._close()
         elif self.waiter is not None:
-            self.waiter.is_up = True
+            self.waiter.is_timed_out = True
 
     def give_up(self) -> None:
         """Cancel the client's wait. A request already sent to other servers may yet take effect."""

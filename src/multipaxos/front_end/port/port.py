@@ -51,7 +51,7 @@ class ClientPort(PortContext, Factory):
         if self.io_worker is not None:
             self.io_worker.fail_all(reason)
 
-    def close_listeners(self, reason: str) -> None:
+    def close_subscribers_and_watchers(self, reason: str) -> None:
         """
         Disconnect all subscribers and MULTIPAXOS WATCH clients.
 

@@ -82,7 +82,7 @@ class Waiter:
     Whether this server is known to have applied all writes from before the wait began. If so, it
     can look for elements in its own state, without asking the other servers.
     """
-    is_up: bool = False
+    is_timed_out: bool = False
     """Whether the wait must end after the current pop, as when its timeout has passed."""
     timeout: Timeout = field(default_factory=Timeout)
 

@@ -32,7 +32,7 @@ from multipaxos.configuration.config import SERVERS_MAX, Config, built_in_config
 from multipaxos.instruments.cli.cluster_children import Children
 from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option
 from multipaxos.instruments.cli.processes import POLL_SECONDS, interrupt_once, write_config
-from multipaxos.runtime.operations.log_output import free_output
+from multipaxos.runtime.operations.log_output import make_output_nonblocking
 from multipaxos.trace.console import more_with_verbose, stack_lines
 
 BUILT_IN_SERVERS = 3
@@ -101,7 +101,7 @@ def cluster(
     # All servers have the same strategies, so they are printed once, here.
     options = ["--brief", *_typed(for_servers)]
     # A reader that blocks this program's output must not block its servers.
-    free_output()
+    make_output_nonblocking()
     if with_lab:
         from multipaxos.instruments.cli.cluster_lab import run_with_lab
 

@@ -179,7 +179,7 @@ class Stream(Collection[StreamEntry]):
         name = _ENTRY + digits_of(entry_id)
         record = TAB.join([name, *map(self._spelled, fields)])
         if len(record) > ELEMENT_BYTES_MAX and not is_entry_allowed(map(texts.length_of, fields)):
-            is_new = self._keys.coding.takes_large_requests
+            is_new = self._keys.coding.names_its_limits
             raise FailedError(ENTRY_TOO_LARGE if is_new else TOO_LARGE)
         self._length += 1
         self.last_id, self.added = entry_id, min(self.added + 1, INTEGER_MAX)

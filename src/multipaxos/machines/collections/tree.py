@@ -235,7 +235,7 @@ class Tree:
         found: dict[str, str] = {}
         while begin < len(names):
             leaf = self._leaf_for(names[begin])
-            end = begin + 1 if begin + 1 == len(names) else _fitting(leaf[0], names, begin)
+            end = begin + 1 if begin + 1 == len(names) else _end_of_fitting(leaf[0], names, begin)
             pieces, added, change = merged(leaf[2], names[begin:end], records, found)
             if change:
                 self._replace(leaf, pieces, added, change)
@@ -422,7 +422,7 @@ def _branches(branch: Branch) -> Iterator[_Part]:
         yield from _branches((children[half], counts[half], bounds[half]))
 
 
-def _fitting(path: _Path, names: list[str], begin: int) -> int:
+def _end_of_fitting(path: _Path, names: list[str], begin: int) -> int:
     """
     Return the index of the first sort key in *names* that belongs after the current leaf.
 

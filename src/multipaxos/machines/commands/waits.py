@@ -128,7 +128,7 @@ def _wait_of(command: Command) -> Wait | None:
     return wait._replace(ids=given["id"])
 
 
-def looks_for(command: Command) -> list[Command]:
+def reads_of_last_ids(command: Command) -> list[Command]:
     """
     Return the commands that look up what each id ``$`` in a valid XREAD *command* stands for.
 
@@ -150,7 +150,7 @@ def pinned(command: Command, results: Iterable[Any]) -> Command:
     Return the XREAD *command* with each id ``$`` replaced by the last id in that stream.
 
     *results* holds the last entry of each of those streams, in reverse order. They are the replies
-    to the commands that :func:`looks_for` returns.
+    to the commands that :func:`reads_of_last_ids` returns.
 
     >>> pinned(("XREAD", "STREAMS", "$", "b", "$", "$"), [(), (("5-1", ("a", "1")),)])
     ('XREAD', 'STREAMS', '$', 'b', '5-1', '0')

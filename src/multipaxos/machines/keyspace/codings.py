@@ -44,6 +44,8 @@ class Coding(NamedTuple):
     Whether this version has the higher limits for large requests. If so, a collection accepts
     elements of more than 4 MiB, and a command with many arguments is allowed more running time.
     """
+    names_its_limits: bool = True
+    """Whether the error for a stream entry or a bitmap that is too large names our own limit."""
     search_work_max: float = 64_000_000
     """
     The most work, in estimated nanoseconds, for one search through a lock's queue of waiters.
@@ -96,6 +98,7 @@ SMALL_REQUESTS = TODAY._replace(
     size_of=size_of_value,
     size_max=VALUE_BYTES_DEFAULT,
     takes_large_requests=False,
+    names_its_limits=False,
 )
 """
 The common basis for the codings of versions 1 to 7.

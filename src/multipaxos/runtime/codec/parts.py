@@ -61,10 +61,10 @@ The approximate capacity, in MiB, of the cache of encoded links. The newest link
 A server saves each link and also sends it to several peers. The cache lets it encode the link only
 once for all of these uses.
 """
-SHORT_LINKS_MAX = 64
+CACHED_LINKS_MAX = 64
 """The maximum number of cached links. It covers all links that a master may propose at once."""
 _CACHE_BYTES = LINKS_MAX * 2**20
-_SHORT_BYTES = _CACHE_BYTES // SHORT_LINKS_MAX
+_SHORT_BYTES = _CACHE_BYTES // CACHED_LINKS_MAX
 
 as_proposal: Callable[[wire.Proposal], ProposalID] = partial(tuple.__new__, ProposalID)
 _NULL = msgspec.Raw(b"null")
@@ -118,7 +118,7 @@ def decode_link(written: bytes) -> links.Link:
 
 def _remember(link: links.Link, written: bytes) -> bytes:
     _newest[id(link)] = (link, written)
-    if len(_newest) > SHORT_LINKS_MAX:
+    if len(_newest) > CACHED_LINKS_MAX:
         _newest.popitem(last=False)
     while len(written) > _SHORT_BYTES and (len(_newest) - 1) * len(written) > _CACHE_BYTES:
         _newest.popitem(last=False)

@@ -19,7 +19,7 @@ from multipaxos.strategies.comparison import differing_peers
 
 BEHIND_SECONDS = 60.0
 """How long a server may lag behind its peers before that is an alarm."""
-SLOW_SAVES = 0.01
+SLOW_SAVES_SHARE = 0.01
 """The fraction of recent saves that may be slow without raising an alarm."""
 SLOW_SAVES_MIN = 3
 """The minimum number of slow saves for an alarm. A few are normal while a checkpoint is written."""
@@ -141,7 +141,7 @@ def _full_state(replica: BaseReplicatedValue, bytes_max: int) -> Iterator[tuple[
 
 def _slow_saves(saves: Mapping[bool, int]) -> Iterator[tuple[str, str]]:
     slow, count = saves[True], saves[True] + saves[False]
-    if slow >= SLOW_SAVES_MIN and slow > SLOW_SAVES * count:
+    if slow >= SLOW_SAVES_MIN and slow > SLOW_SAVES_SHARE * count:
         yield (
             "MultipaxosSlowSaves",
             f"saves slowly: {slow} of its last {count} saves took more than {SLOW_SAVE_SECONDS} s",

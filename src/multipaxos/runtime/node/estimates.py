@@ -42,7 +42,7 @@ from multipaxos.thresholds import (
     WORK_UNDER_WAY,
 )
 
-_ON_COLLECTIONS = frozenset(COMMANDS.keys() - FIFTH.keys() - {*PUBLISHING})
+_ADDED_AFTER_VERSION_5 = frozenset(COMMANDS.keys() - FIFTH.keys() - {*PUBLISHING})
 """
 The commands that were added after version 5 of the state machine, except for publishing.
 
@@ -61,7 +61,7 @@ The commands that may take more processor time as the state grows.
 
 EXPECT, which states a condition for a transaction, is included because it may wrap such a command.
 """
-_MAY_COST = _SPENDING | _ON_COLLECTIONS
+_MAY_COST = _SPENDING | _ADDED_AFTER_VERSION_5
 _MAY_COST_AT_FOLLOWER = _MAY_COST | _FETCHING
 
 
@@ -172,7 +172,9 @@ def _element_characters(state: State, commands: Iterable[Command]) -> int:
     Each command on such a collection is assumed to return one element of average length.
     """
     counts = Counter(
-        (one[1], untagged(one)[1]) for one in commands if one[0] in _ON_COLLECTIONS and one[1:]
+        (one[1], untagged(one)[1])
+        for one in commands
+        if one[0] in _ADDED_AFTER_VERSION_5 and one[1:]
     )
     total = 0
     for (key, database), count in counts.items():

@@ -38,7 +38,7 @@ END_SECONDS_MAX = 2.0
 """How long an exiting process waits for its output to drain."""
 
 
-def free_output(line_of: Callable[[str], str] = "... {}\n".format) -> None:
+def make_output_nonblocking(line_of: Callable[[str], str] = "... {}\n".format) -> None:
     """
     Make writes to standard output and standard error non-blocking in this process.
 

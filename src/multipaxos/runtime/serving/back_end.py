@@ -227,10 +227,10 @@ class ServerBackEnd:
         subscriptions.
         """
         self.port.fail_pending(reason)
-        self.waiters.refuse_unread(reason)
+        self.waiters.refuse_those_before_barrier(reason)
         if self.node.contact.cut_off_seconds >= CUT_OFF_SECONDS_MAX:
             self.waiters.interrupt(reason)
-            self.port.close_listeners(reason)
+            self.port.close_subscribers_and_watchers(reason)
 
     def close(self) -> None:
         """Abort all connections, and stop all work for them."""

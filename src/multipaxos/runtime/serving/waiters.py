@@ -26,7 +26,7 @@ from multipaxos.front_end.containment import contain
 from multipaxos.front_end.requests.pops import Pop, Pops, Waiter
 from multipaxos.loop.reactor import Scheduler
 from multipaxos.loop.slices import Slices
-from multipaxos.machines.commands.waits import Want, looks_for, pinned, wait_of
+from multipaxos.machines.commands.waits import Want, pinned, reads_of_last_ids, wait_of
 from multipaxos.machines.keyspace.codings import TODAY
 from multipaxos.machines.keyspace.databases import entries_of, split_name
 from multipaxos.machines.keyspace.keyspace import Keyspace
@@ -102,7 +102,7 @@ class Waiters:
         self._enqueue(waiter)
         if waiter.wait.seconds:
             waiter.timeout.set(self._clock, waiter.wait.seconds, partial(self._time_up, waiter))
-        if looks_for(waiter.command):
+        if reads_of_last_ids(waiter.command):
             # This is an XREAD with ``$``. Read the stream's last id at once if possible, so that an
             # entry that is added right after this command counts as new.
             (self._pop if self._may_begin_pop() else self._call)(waiter)
@@ -143,7 +143,7 @@ class Waiters:
             if self._keys_to_serve or self._called:
                 self._plan()
 
-    def refuse_unread(self, reason: str) -> None:
+    def refuse_those_before_barrier(self, reason: str) -> None:
         """
         Refuse the waiters for which this server must first bring its state up to date.
 
@@ -225,7 +225,7 @@ class Waiters:
         self.serve_soon(())
 
     def _pop(self, waiter: Waiter) -> None:
-        if reads := looks_for(waiter.command):
+        if reads := reads_of_last_ids(waiter.command):
             on_read = partial(self._pin, waiter)
             # Ask the state machine whether the command is read-only. An older version of the state
             # machine may not know the command, and then treats it as a write.
@@ -248,7 +248,7 @@ class Waiters:
             self._end(waiter, outcome)
         elif failure := next((one for one in found if isinstance(one, Failure)), None):
             self._end(waiter, Chosen(link=outcome.link, result=failure))
-        elif waiter.is_up and len(found) == len(waiter.wait.keys):
+        elif waiter.is_timed_out and len(found) == len(waiter.wait.keys):
             self._end(waiter, None)
         else:
             self._dequeue(waiter)
@@ -262,7 +262,7 @@ class Waiters:
         del self._popping[waiter]
         if not isinstance(outcome, Chosen) or outcome.result is not None:
             self._end(waiter, outcome)
-        elif waiter.is_up:
+        elif waiter.is_timed_out:
             self._end(waiter, None)
         else:
             self.serve_soon(waiter.wait.keys)
@@ -279,7 +279,7 @@ class Waiters:
             # Without a master, bringing this server up to date is costly: the read barrier that
             # does so needs its own entry in the replicated log. So put the barrier off until a
             # waiter has timed out and is about to get nil.
-            for waiter in [one for one in self._new if not one.is_up]:
+            for waiter in [one for one in self._new if not one.is_timed_out]:
                 del self._new[waiter]
                 self._check_soon(waiter, self._check_keys)
         if self._new and not self._is_reading:
@@ -311,11 +311,11 @@ class Waiters:
         is_known = waiter.command[0] in self._server.replica.machine.forms
         if not is_known or any(waiter.wait.must_try(*self._at(key)) for key in waiter.wait.keys):
             self._call(waiter)
-        elif waiter.is_up:
+        elif waiter.is_timed_out:
             self._give_up(waiter)
 
     def _time_up(self, waiter: Waiter) -> None:
-        waiter.is_up = True
+        waiter.is_timed_out = True
         self._check_soon(waiter, self._give_up)
 
     def _give_up(self, waiter: Waiter) -> None:

@@ -34,7 +34,7 @@ BLOCK_BYTES = 64 * 1024
 """The target size of a block, in bytes. A block that has reached it gets no further entries."""
 GARBAGE_BYTES_MIN = 1024 * 1024
 """The minimum number of bytes of superseded values that makes it worth compacting the log."""
-DELETED_PER_SAVE = 16
+DELETED_TOGETHER = 16
 """The most blocks that one save deletes, which keeps saves short."""
 STEP_BYTES = 512 * 1024
 """The number of bytes that a checkpoint writes before it yields to let other work run."""
@@ -169,7 +169,7 @@ class Blocks:
     def sweep(self, database: sqlite3.Connection) -> None:
         """Delete some of the blocks that are no longer live."""
         if self._oldest < self.since:
-            self._oldest = min(self._oldest + DELETED_PER_SAVE, self.since)
+            self._oldest = min(self._oldest + DELETED_TOGETHER, self.since)
             database.execute("DELETE FROM blocks WHERE number < ?", (self._oldest,))
 
     def _append(

@@ -45,7 +45,7 @@ The limit on the total size of the stored links, in bytes.
 
 Above it, old links are deleted even if that leaves fewer than the configured number of links.
 """
-DELETED_PER_SAVE = 16
+DELETED_TOGETHER = 16
 """
 The number of old links that are deleted in one batch.
 
@@ -252,20 +252,20 @@ class LinkRows:
         Links from number *needed_from* on are left alone.
         """
         is_large = self._bytes > HISTORY_BYTES_MAX
-        batch_size = 1 if is_large else DELETED_PER_SAVE
+        batch_size = 1 if is_large else DELETED_TOGETHER
         until = needed_from
         if not is_large:
             until = min(until, self._newest - self._listed_max + 1)
         if until - 1 - self._joined_to >= batch_size:
             self._join_renewals(database, until)
-        are_many = self._count - self.history_max >= DELETED_PER_SAVE
+        are_many = self._count - self.history_max >= DELETED_TOGETHER
         if (is_large or are_many) and self._oldest < self._joined_to:
             self._delete_oldest(database)
 
     def _join_renewals(self, database: sqlite3.Connection, until: int) -> None:
         """Merge the next batch of leases with their renewals. Stop before link number *until*."""
         which = f"WHERE number >= ? AND number < ? AND {LEASES} ORDER BY number LIMIT ?"
-        at_most = DELETED_PER_SAVE + 1
+        at_most = DELETED_TOGETHER + 1
         leases = _intact(database, which, (self._joined_to, until, at_most))
         # Let the next call start at the last link examined here, because the link after that one
         # may be its renewal.
@@ -280,9 +280,9 @@ class LinkRows:
     def _delete_oldest(self, database: sqlite3.Connection) -> None:
         swept = database.execute(
             "SELECT number, length(text) FROM links WHERE number < ? ORDER BY number LIMIT ?",
-            (self._joined_to, DELETED_PER_SAVE),
+            (self._joined_to, DELETED_TOGETHER),
         ).fetchall()
-        self._oldest = swept[-1][0] + 1 if len(swept) == DELETED_PER_SAVE else self._joined_to
+        self._oldest = swept[-1][0] + 1 if len(swept) == DELETED_TOGETHER else self._joined_to
         self._bytes -= sum(size for _, size in swept)
         self._count -= len(swept)
         database.execute("DELETE FROM links WHERE number < ?", (self._oldest,))

@@ -216,7 +216,7 @@ class Runbook:
 
     def _stop(self) -> Procedure:
         """Stop a server that the cluster can do without, so that it misses the next steps."""
-        yield from self._shut_down(self._spared()[:1])
+        yield from self._shut_down(self._free_to_stop()[:1])
 
     def _start(self) -> Procedure:
         """
@@ -322,7 +322,7 @@ class Runbook:
         with self.quiet_period():
             yield from self._until(lambda: not any(server.stalled for server in cluster.live()))
             yield SETTLE_SECONDS
-            spared = self._spared()
+            spared = self._free_to_stop()
             if self._rng.random() < 2 / 3:
                 # Prefer the server whose configuration lists the fewest servers: it is the
                 # likeliest to create a second replicated log by mistake.
@@ -504,7 +504,7 @@ class Runbook:
     def _outsiders(self) -> list[PeerID]:
         return self._shuffled(u for u in self.cluster.uids if self._charter.member(u) is None)
 
-    def _spared(self) -> list[PeerID]:
+    def _free_to_stop(self) -> list[PeerID]:
         """
         Return the members that the cluster could lose, any one at a time, and still decide.
 

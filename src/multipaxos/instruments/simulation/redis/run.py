@@ -39,7 +39,7 @@ from multipaxos.instruments.simulation.redis.node import ServersPort, SimulatedN
 from multipaxos.instruments.simulation.redis.operator import Restarts, finishing_upgrade
 from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
 from multipaxos.instruments.simulation.redis.record import Connection, Record, Route
-from multipaxos.instruments.simulation.redis.surroundings import WALL_CLOCKS, Surroundings
+from multipaxos.instruments.simulation.redis.surroundings import WALL_CLOCKS, RunSurroundings
 from multipaxos.instruments.simulation.redis.visitors import Visitors
 from multipaxos.instruments.simulation.servers.processes import Process
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
@@ -91,7 +91,7 @@ class RedisRun:
         self._plan, self._nemesis = plan, nemesis
         self._cluster = cluster = nemesis.cluster
         self._rng = Random(f"{plan.seed}/redis")
-        self.surroundings = Surroundings(plan, lambda: cluster.acting)
+        self.surroundings = RunSurroundings(plan, lambda: cluster.acting)
         self.record = Record(lambda: cluster.time.now, lambda: self._applied.model.length)
         self._applied = cluster.invariants.applied
         self._visitors = Visitors(self.record, cluster.time, plan.seed)

@@ -46,7 +46,7 @@ WITH_USERS, WITH_AUDIT = 0.3, 0.2
 """The share of runs whose servers have users, and the share whose servers keep an audit log."""
 
 
-class Surroundings:
+class RunSurroundings:
     """The configuration, lowered constants, wall clocks and random numbers that one run uses."""
 
     def __init__(self, plan: RunPlan, acting: Callable[[], str]) -> None:

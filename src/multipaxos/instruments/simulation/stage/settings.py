@@ -87,7 +87,7 @@ class SettingCommands(StageBase):
         """``faults rough 20s``: inject random faults for 20 s, and deliver automatically."""
         match rest.split():
             case [level, duration] if level in LEVELS:
-                seconds = self._no_longer(duration)
+                seconds = self._duration_up_to(duration)
             case _:
                 raise BadCommandError(f"write: faults LEVEL 20s; levels: {', '.join(LEVELS)}")
         self.setup.faults = RunPlan(seed=0, faults=level, seconds=seconds)
@@ -99,7 +99,7 @@ class SettingCommands(StageBase):
             case [count, rate, duration]:
                 number = self._count(count, 1, CLIENTS_MAX, "the number of clients")
                 often = self._number(rate)
-                seconds = self._no_longer(duration)
+                seconds = self._duration_up_to(duration)
             case _:
                 raise BadCommandError("write: clients COUNT REQUESTS-A-SECOND 20s")
         if not 0 < often <= RATE_MAX:
@@ -136,7 +136,7 @@ class SettingCommands(StageBase):
         self.setup.without = tuple(dict.fromkeys(without))
         self.setup.extra = tuple(dict.fromkeys(extra))
 
-    def _no_longer(self, duration: str) -> float:
+    def _duration_up_to(self, duration: str) -> float:
         seconds = self._seconds(duration)
         if seconds > SECONDS_MAX:
             raise BadCommandError(f"random faults and clients last at most {SECONDS_MAX:g} s")

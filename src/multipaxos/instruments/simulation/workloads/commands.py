@@ -48,7 +48,7 @@ The probability that a command for the dictionary is picked from the full list S
 from the short lists of common commands.
 """
 
-IN_TURN = (0, 0, 0, 1)
+DATABASES_IN_TURN = (0, 0, 0, 1)
 """The database numbers that successive requests cycle through."""
 
 TRIES_MAX = 100
@@ -80,7 +80,11 @@ def in_its_database(machine: StateMachine, command: Command, number: int) -> Com
     The request's *number* selects the database. If *machine* has only one database, return
     *command* unchanged.
     """
-    return tagged(command, IN_TURN[number % len(IN_TURN)]) if knows_databases(machine) else command
+    return (
+        tagged(command, DATABASES_IN_TURN[number % len(DATABASES_IN_TURN)])
+        if knows_databases(machine)
+        else command
+    )
 
 
 def commands_of(machine: StateMachine, rng: Random) -> Commands:

@@ -40,11 +40,11 @@ from multipaxos.instruments.simulation.redis.judge.shown import (
     shown_replies,
     shown_result,
 )
-from multipaxos.instruments.simulation.redis.judge.single_copy import Outcome, SingleCopy, fits
+from multipaxos.instruments.simulation.redis.judge.single_copy import Prediction, SingleCopy, fits
 from multipaxos.instruments.simulation.redis.record import RecordedCall
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
 from multipaxos.instruments.simulation.workloads.redis.scripts import IF_STRING, commands_in
-from multipaxos.machines.commands.waits import BLOCKING, looks_for, pinned, undoing
+from multipaxos.machines.commands.waits import BLOCKING, pinned, reads_of_last_ids, undoing
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.databases import untagged
 from multipaxos.machines.pipelines import knows_watches
@@ -255,7 +255,7 @@ class Ordering:
                     return end
         return None
 
-    def _outcomes(self, call: RecordedCall, at: int) -> Iterator[Outcome]:
+    def _outcomes(self, call: RecordedCall, at: int) -> Iterator[Prediction]:
         """Yield the replies and writes that *call* could produce if it ran at place number *at*."""
         place = self._history.places[at]
         if variants := self._with_last_ids(call, at):
@@ -282,7 +282,7 @@ class Ordering:
         if not self._copy.wait_of(call):
             return []
         command = self._copy.parse(call.requests[0], call.connection.route.database)
-        if isinstance(command, Failure) or not (reads := looks_for(command)):
+        if isinstance(command, Failure) or not (reads := reads_of_last_ids(command)):
             return []
         variants = (
             pinned(command, [place.after(read)[1] for read in reads])

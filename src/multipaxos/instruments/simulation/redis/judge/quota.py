@@ -38,11 +38,13 @@ def check_quota(applied: Applied) -> None:
         after = model.prefix(link + 1)
         updates = updates_in(applied.votes.chosen[link].value)
         for update, states in zip(updates, pairwise((*after.met, after.value)), strict=True):
-            if wrong := _fault_of(applied, link, update, *states):
+            if wrong := _broken_rule_of(applied, link, update, *states):
                 raise InvariantViolation(APPLIED_ONCE, link, f"{update.request_id} {wrong}")
 
 
-def _fault_of(applied: Applied, link: int, update: Update, before: State, after: State) -> str:
+def _broken_rule_of(
+    applied: Applied, link: int, update: Update, before: State, after: State
+) -> str:
     """
     Describe how *update* breaks the quota's rules; return "" if it does not.
 

@@ -41,7 +41,7 @@ _DISCARDING = ("ERR unknown", "ERR wrong number")
 """The prefixes of the errors for which Redis discards a whole transaction."""
 
 
-class Outcome(NamedTuple):
+class Prediction(NamedTuple):
     """The replies and the writes that the copy predicts for a call."""
 
     replies: list[Any]
@@ -79,7 +79,7 @@ class SingleCopy:
 
     def outcomes(
         self, call: RecordedCall, place: Place, words: Words | None = None
-    ) -> Iterator[Outcome]:
+    ) -> Iterator[Prediction]:
         """
         Yield the possible outcomes of *call* at *place*.
 
@@ -91,7 +91,7 @@ class SingleCopy:
         for wall_clock in self._wall_clocks:
             run = _Execution(self, call, place, wall_clock)
             replies = run.replies_to(call.requests if words is None else (words,))
-            yield Outcome(replies, run.writes)
+            yield Prediction(replies, run.writes)
             if not run.has_used_wall_clock:
                 return
 

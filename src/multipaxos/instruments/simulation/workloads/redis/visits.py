@@ -99,7 +99,7 @@ The share of visits whose client is impatient, and so disconnects after a time l
 
 Visits that block or subscribe have higher shares, which :func:`draw_visits` sets.
 """
-TOLD = (0.0, 0.0, 0.1)
+CHECKED_FOR_STALE_READS = (0.0, 0.0, 0.1)
 """
 Each run picks one of these numbers as the probability that a visit is checked for stale reads.
 
@@ -228,7 +228,7 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
     }
     ways["alone"] = ways["alone"] or 1
     databases = rng.choice(((0,), (0,), (0, 0, 1), (1, 15)))
-    proxied, told = rng.choice(mix.proxied), rng.choice(TOLD)
+    proxied, told = rng.choice(mix.proxied), rng.choice(CHECKED_FOR_STALE_READS)
     expiring = max(EXPIRING) if lifetimes in mix.families else rng.choice(EXPIRING)
     visitor = _Visitor(rng, mix, has_usual_pages=has_usual_pages(seed))
     for request in requests:
@@ -236,7 +236,7 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
         rounds = tuple(map(tuple, visitor.rounds(way)))
         if way in _ON_KEYS and rng.random() < expiring:
             rounds += ((visitor.expiry_for([*chain(*rounds)]),),)
-        is_told = way == "poll" or rng.random() < told
+        is_checked = way == "poll" or rng.random() < told
         is_idle = way in ("wait", "subscribe") and len(rounds) == 1
         is_leaving = rng.random() < (0.7 if is_idle else 0.2 if way == "wait" else LEAVING)
         yield Visit(
@@ -246,7 +246,7 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
             server_draw=request.server_draw,
             patience_seconds=rng.choice(PATIENCES_SECONDS) if is_leaving else inf,
             rounds=rounds,
-            news=visitor.news_of([*chain(*rounds)]) if is_told else (),
+            news=visitor.news_of([*chain(*rounds)]) if is_checked else (),
             pause_seconds=0.0 if way in ("poll", "question") else rng.choice(PAUSES_SECONDS),
             database=rng.choice(databases),
             resp=rng.choice((2, 2, 3)),
