@@ -21,6 +21,7 @@ from multipaxos.client import (
     Request,
     RequestID,
     Unknown,
+    UnknownOutcomeError,
 )
 
 SERVER = ("server", 1)
@@ -286,6 +287,15 @@ def test_an_unanswered_status_raises_not_reachable() -> None:
     """A status that does not come changes nothing: the server counts as not reachable."""
     with silent_after(LINK) as client, pytest.raises(NotReachableError, match="no answer in time"):
         client.status(timeout_seconds=0.05)
+
+
+@pytest.mark.parametrize("method", [Client.go_on_alone, Client.hand_over])
+def test_an_unanswered_recovery_or_hand_over_has_an_unknown_outcome(
+    method: Callable[..., object],
+) -> None:
+    """The server may have done it, so the operator must not be told that nothing was done."""
+    with silent_after(LINK) as client, pytest.raises(UnknownOutcomeError):
+        method(client, "B", timeout_seconds=0.05)
 
 
 def _client_of_a(near: socket.socket) -> Client:

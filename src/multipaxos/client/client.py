@@ -18,7 +18,13 @@ from multipaxos.chain.links import Chosen, Code, Outcome, Refused
 from multipaxos.client.addresses import check_database
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.blocking import BlockingShell, Connect
-from multipaxos.client.errors import NoReplyError, NotReachableError, ProtocolError, RefusedError
+from multipaxos.client.errors import (
+    NoReplyError,
+    NotReachableError,
+    ProtocolError,
+    RefusedError,
+    UnknownOutcomeError,
+)
 from multipaxos.client.member_list import read_member_list, with_members
 from multipaxos.client.reconfiguration import FIRST_PAUSE_SECONDS, absent_voters
 from multipaxos.client.servers import ID_LENGTH_MAX, Endpoint, Identity, Servers, check_name
@@ -190,17 +196,19 @@ class Client:
 
         Raises RefusedError if a majority of the members still answers. RefusedError is also raised
         while the server is still probing the members; in that case, call this method again.
+        Raises UnknownOutcomeError if the request was sent, but not answered.
         """
-        return self._ask("RECOVER", chain, timeout_seconds=timeout_seconds).decode()
+        return self._ask("RECOVER", chain, timeout_seconds=timeout_seconds, is_query=False).decode()
 
     def hand_over(self, uid: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> None:
         """
         Ask the server, which must be the master (the leader), to make *uid* the master.
 
         This returns once the hand-over has begun. The status of *uid* shows whether it succeeded.
-        Raises RefusedError if the server will not hand over.
+        Raises RefusedError if the server will not hand over, and UnknownOutcomeError if the request
+        was sent, but not answered.
         """
-        reply = self._reply_to(pack("MULTIPAXOS", "HANDOVER", uid), timeout_seconds)
+        reply = self._reply_to(pack("MULTIPAXOS", "HANDOVER", uid), timeout_seconds, is_query=False)
         if isinstance(reply, hiredis.ReplyError) and "unknown subcommand" in str(reply):
             raise RefusedError("the master's version cannot hand over: upgrade it first")
         if isinstance(reply, hiredis.ReplyError):
@@ -251,8 +259,8 @@ class Client:
         await self._session.shell.send(request.packed(), deadline)
         return request
 
-    def _ask(self, *arguments: str | int, timeout_seconds: float) -> bytes:
-        reply = self._reply_to(pack("MULTIPAXOS", *arguments), timeout_seconds)
+    def _ask(self, *arguments: str | int, timeout_seconds: float, is_query: bool = True) -> bytes:
+        reply = self._reply_to(pack("MULTIPAXOS", *arguments), timeout_seconds, is_query=is_query)
         if isinstance(reply, bytes):
             return reply
         raise ProtocolError(f"the server answers: {reply}")
@@ -266,13 +274,14 @@ class Client:
             raise RefusedError(str(reply))
         return reply
 
-    def _reply_to(self, packed: bytes, timeout_seconds: float) -> Any:
+    def _reply_to(self, packed: bytes, timeout_seconds: float, *, is_query: bool = True) -> Any:
         deadline = boot_seconds() + timeout_seconds
-
+        finish(self._session.meet_first(deadline=deadline))
         try:
-            finish(self._session.meet_first(deadline=deadline))
             reply = finish(self._session.ask(packed, deadline=deadline))
         except NoReplyError as error:
+            if not is_query:
+                raise UnknownOutcomeError(str(error)) from error
             # A query changes nothing, so it does not matter whether the server received it.
             raise NotReachableError(str(error)) from error
         if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(("REFUSED ", "NOPERM ")):
