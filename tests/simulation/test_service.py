@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from dataclasses import replace
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -24,11 +25,11 @@ from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.redis.substitution import original, substituted
 from multipaxos.instruments.simulation.workloads.redis.thresholds import LIMITS, THRESHOLDS
-from multipaxos.instruments.simulation.workloads.redis.visits import MIXES, WAYS
+from multipaxos.instruments.simulation.workloads.redis.visits import MIXES, WAYS, Visit
 from multipaxos.machines import execution
 from multipaxos.machines.collections import tree
 from multipaxos.machines.commands.waits import Want
-from multipaxos.machines.keyed import COMMANDS
+from multipaxos.machines.keyed import COMMANDS, KeyedMachine
 from multipaxos.proxy.feed import Feed
 from multipaxos.proxy.session import ProxySession
 
@@ -124,6 +125,11 @@ def lose_messages(right: Method, feed: Feed, outcome: Outcome) -> None:
     right(feed, outcome if feed.after is None else Unknown(reason=""))
 
 
+def without_deletions(right: Method, *arguments: Any) -> Any:
+    """Report only the changes that leave a value."""
+    return tuple((key, value) for key, value in right(*arguments) if value is not None)
+
+
 def fail(*_: object) -> None:
     """Meet a bug."""
     raise ZeroDivisionError
@@ -145,6 +151,12 @@ MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
         "proxy",
         0,
         "I18 .* is disconnected",
+    ),
+    "a follower misses deletions": (
+        instead(KeyedMachine, "differences", without_deletions),
+        "scripts",
+        0,
+        "I16 .* has a wrong value",
     ),
     "a proxy drops its subscribers": (
         instead(Feed, "_answered", lose_messages),
@@ -192,6 +204,32 @@ def test_a_failing_run_shrinks_to_a_few_calls() -> None:
     assert len(smallest.request_schedule()) <= 2
     assert run.redis is not None
     assert any(re.search("client-.*(MULTI|EVAL).* -> ", line) for line in run.redis.transcript())
+
+
+def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade() -> None:
+    """The proxy waits for data before it asks the state machine, which would refuse the syntax."""
+    plans = (short("service", seed, faults="calm") for seed in range(99))
+    plan = next(one for one in plans if one.first_version == 7)
+    requests = (
+        b"XGROUP CREATE x g $ MKSTREAM",
+        b"XGROUP CREATECONSUMER x g c",
+        b"XREADGROUP BLOCK 300 GROUP g c STREAMS x >",
+    )
+    visit = Visit(
+        number=1,
+        at=0.5,
+        command=("wait",),
+        patience_seconds=inf,
+        rounds=tuple((tuple(one.split()),) for one in requests),
+        is_proxied=True,
+    )
+
+    with instead(RunPlan, "request_schedule", lambda *_: (visit,))():
+        run = RandomRun(plan)
+        run.play()
+
+    assert run.redis is not None
+    assert any(re.search("XREADGROUP.* -> nil", line) for line in run.redis.transcript())
 
 
 def test_lost_replies_can_be_switched_off() -> None:

@@ -89,6 +89,8 @@ class RedisClient:
                 self.connection.messages.append((items[-2], items[-1]))
             elif self._open:
                 self._take(reply)
+            else:
+                self.connection.changes.append(reply)
 
     def receive_close(self) -> None:
         """Note that the other end has closed the connection, and close this end too."""

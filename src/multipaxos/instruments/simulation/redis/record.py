@@ -46,6 +46,8 @@ class Connection:
     calls: list["RecordedCall"] = field(default_factory=list)
     messages: list[tuple[bytes, bytes]] = field(default_factory=list)
     """The channel and the text of each published message that the client has received."""
+    changes: list[list[Any]] = field(default_factory=list)
+    """The changes, heartbeats and gaps that the client has received after MULTIPAXOS WATCH."""
     left: Moment | None = None
     """When the client closed the connection, or began to unsubscribe."""
     dropped: Moment | None = None

@@ -223,6 +223,11 @@ class RedisRun:
                     self._play(replace(visit, command=("question",)), endpoint)
             case "restart" if self._excuses.has_faults:
                 self._restarts.restart([[*self._ports][visit.server_draw % len(self._ports)]])
+            case "follow":
+                (((name, subcommand, links_back, *rest),),) = visit.rounds
+                link = max(0, self._applied.model.length - 1 - int(links_back))
+                request = name, subcommand, b"%d" % link, *rest
+                self._play(replace(visit, rounds=((request,),)), endpoint)
             case _ if visit.rounds:
                 self._play(visit, endpoint)
 

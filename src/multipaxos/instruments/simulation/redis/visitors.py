@@ -121,7 +121,7 @@ class _ActiveVisit:
     def _send(self, rounds: Sequence[Sequence[Words]]) -> None:
         if rounds:
             self.client.send(rounds[0], partial(self._answered, rounds[1:]))
-        elif self.visit.way not in ("question", "subscribe"):
+        elif self.visit.way not in ("question", "subscribe", "follow"):
             self.is_done = True
             self.idle.append(self.client)
 

@@ -10,7 +10,8 @@ The replicated log already gives the order of all writes, so no search over orde
 3. ``order`` finds a place for each call, and ``watches`` adds the rules of WATCH.
 4. ``excuses`` knows which errors the simulation's faults and lowered limits explain.
 5. ``consistency`` and ``quota`` check the states themselves, whatever the clients have seen.
-6. ``verdict`` puts these together. It also checks subscribers, and calls that got no reply.
+6. ``followers`` checks the changes of keys that MULTIPAXOS WATCH sends to its clients.
+7. ``verdict`` puts these together. It also checks subscribers, and calls that got no reply.
 
 The copy shares the commands' own code with the servers, but has no network, batches, threads, Lua
 or fast paths. It stores collections in tree nodes of the default size, even if the servers use

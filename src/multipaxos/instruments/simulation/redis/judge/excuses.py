@@ -51,10 +51,10 @@ class Excuses:
         """Return an error in the replies to *call* that has an excuse; None if there is none."""
         notices_faults = self._notices_faults(call.connection)
         parts = (*self.of_limits, *(OF_UPGRADE if self.is_older else ()))
-        # NOPERM is excused only for SELECT and subscriptions. For any other command, the model of a
-        # single Redis (``SingleCopy``) predicts whether the user has the permission.
+        # NOPERM is excused only for SELECT, subscriptions and MULTIPAXOS WATCH. For any other
+        # command, the model of a single Redis (``SingleCopy``) predicts whether it is permitted.
         may_lack_right = call.connection.route.user == "limited" and call.requests[0][0].endswith(
-            (b"SELECT", b"SUBSCRIBE")
+            (b"SELECT", b"SUBSCRIBE", b"MULTIPAXOS")
         )
         # Excuse a syntax error in a transaction if the cluster began with an older version of the
         # command set. That version refuses the whole transaction if one command uses newer syntax.

@@ -104,6 +104,13 @@ class History:
             (at for at, step in enumerate(self.steps) if step.link >= links), len(self.steps)
         )
 
+    def upgraded(self, place: Place) -> Place:
+        """Return *place* as it would be if the cluster had switched to the newest version."""
+        old, new = place.machine, cast("KeyedMachine", inner(self._newest).at(place.machine.time))
+        if old.version == new.version:
+            return place
+        return Place(new, new.upgraded_from(old.version, place.state))
+
     def _machine_after(self, link: int) -> KeyedMachine:
         prefix = self._applied.model.prefix(link + 1)
         machine = inner(self._newest.of_version(version_of_machine(prefix.charter)))

@@ -270,6 +270,11 @@ class Ordering:
             # version that the cluster had when the call began.
             older = place._replace(machine=first.at(place.machine.time))
             yield from self._copy.outcomes(call, older)
+        if self._copy.wait_of(call):
+            # A blocking command need not reach the state machine until there is data. So it may
+            # time out as under the newest version, even if the cluster's version lacks its syntax.
+            upgraded = self._copy.outcomes(call, self._history.upgraded(place))
+            yield from (one for one in upgraded if not one.writes)
 
     def _with_last_ids(self, call: RecordedCall, at: int) -> list[Words]:
         """
@@ -409,7 +414,8 @@ def _has_written(requests: Sequence[Words], reply: object) -> bool:
 
 def _meaning(call: RecordedCall) -> object:
     """Return everything that decides what *call* writes."""
-    return call.requests, call.connection.route.database, call.connection.route.user
+    route = call.connection.route
+    return call.requests, route.database, route.user, watches.watch_before(call)
 
 
 def _returned_at(call: RecordedCall) -> float:

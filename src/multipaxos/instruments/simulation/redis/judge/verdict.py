@@ -24,6 +24,7 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.redis.judge import watches
 from multipaxos.instruments.simulation.redis.judge.consistency import check_consistency
 from multipaxos.instruments.simulation.redis.judge.excuses import Excuses
+from multipaxos.instruments.simulation.redis.judge.followers import Followers
 from multipaxos.instruments.simulation.redis.judge.history import History
 from multipaxos.instruments.simulation.redis.judge.order import Ordering, UnclaimedPop
 from multipaxos.instruments.simulation.redis.judge.shown import (
@@ -31,9 +32,10 @@ from multipaxos.instruments.simulation.redis.judge.shown import (
     shown_replies,
     shown_result,
 )
-from multipaxos.instruments.simulation.redis.judge.single_copy import SingleCopy
+from multipaxos.instruments.simulation.redis.judge.single_copy import OK, SingleCopy
 from multipaxos.instruments.simulation.redis.record import Connection, Record, RecordedCall
 from multipaxos.instruments.simulation.redis.replies import Typed
+from multipaxos.instruments.simulation.workloads.redis.visits import FOLLOW
 from multipaxos.machines.texts import bytes_of
 
 NILS = None, Typed(b"*", None), Typed(b"_", b"")
@@ -79,6 +81,7 @@ class Verdict:
             self._check_timeout(call)
         for connection in self.record.connections:
             self._check_connection(connection)
+        self._check_followers()
         ordering = Ordering(self.history, self.copy, answered, indeterminate)
         try:
             self._check_pops([way.unclaimed for way in ordering.place_all()])
@@ -94,11 +97,12 @@ class Verdict:
         Return two lists: the calls with a definite reply, and the calls with an unknown outcome.
 
         A call that was refused for a valid reason, such as a fault, is in neither list. The history
-        must therefore contain no write of that call. Subscriptions and HELLO are also left out.
+        must therefore contain no write of that call. Subscriptions, HELLO and MULTIPAXOS WATCH are
+        also left out.
         """
         answered, indeterminate = [], []
         for call in self.record.calls():
-            if call.requests[0][0].endswith((b"SUBSCRIBE", b"HELLO")):
+            if call.requests[0][0].endswith((b"SUBSCRIBE", b"HELLO", b"MULTIPAXOS")):
                 continue
             error = self.excuses.for_error(call)
             if call.returned is None or (error and error.startswith("UNKNOWN")):
@@ -187,6 +191,19 @@ class Verdict:
                 if not self.excuses.for_error(call):
                     self._check_messages(call)
                 return
+
+    def _check_followers(self) -> None:
+        """Check the reply to each MULTIPAXOS WATCH, and the changes that came after it."""
+        calls = self.record.calls()
+        followers = Followers(self.history, links_due=calls[-1].called.links)
+        for call in calls:
+            if call.requests[0][:2] != FOLLOW or not call.returned or self.excuses.for_error(call):
+                continue
+            if call.replies == [OK]:
+                followers.check(call)
+            elif not str(call.replies[0]).startswith("GAP"):
+                wrong = f"{shown_result(call)}, without a reason"
+                raise InvariantViolation(NO_INTERRUPTION, None, wrong)
 
     def _may_still_wait(self, call: RecordedCall) -> bool:
         """Tell whether *call* may still be blocked: it has a long timeout and no data yet."""

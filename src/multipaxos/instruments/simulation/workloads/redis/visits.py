@@ -20,6 +20,7 @@ from typing import TypeVar
 
 from typing_extensions import override
 
+from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.front_end.commands.interpreter import TABLE
 from multipaxos.instruments.simulation.workloads.redis import declared, scripts
 from multipaxos.instruments.simulation.workloads.redis.declared import Drawing, Words
@@ -65,6 +66,7 @@ WAYS: Mapping[str, float] = {
     "wait": 3,
     "publish": 1,
     "subscribe": 0.4,
+    "follow": 0.4,
     "question": 1.5,
     "filling": 0.3,
     "disturbance": 0.2,
@@ -85,6 +87,14 @@ scales how often the family's commands are generated.
 """
 
 CHANNELS, PATTERNS = (b"c1", b"c2"), (b"c*", b"?1")
+FOLLOW = b"MULTIPAXOS", b"WATCH"
+"""The command with which a client follows the changes of keys. Only servers offer it."""
+LINKS_BACK = (b"0", b"0", b"1", b"10")
+"""
+The choices for how many entries of the replicated log a following client begins in the past.
+
+When the visit begins, this number is replaced by the index of that entry.
+"""
 PAUSES_SECONDS = (0.0, 0.0, 0.003, 0.03, 0.2)
 """The choices for how long a client pauses between a reply and its next request."""
 PATIENCES_SECONDS = (0.003, 0.01, 0.05, 0.3, 2.0)
@@ -237,7 +247,7 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
         if way in _ON_KEYS and rng.random() < expiring:
             rounds += ((visitor.expiry_for([*chain(*rounds)]),),)
         is_checked = way == "poll" or rng.random() < told
-        is_idle = way in ("wait", "subscribe") and len(rounds) == 1
+        is_idle = way in ("wait", "subscribe", "follow") and len(rounds) == 1
         is_leaving = rng.random() < (0.7 if is_idle else 0.2 if way == "wait" else LEAVING)
         yield Visit(
             number=request.number,
@@ -250,7 +260,7 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
             pause_seconds=0.0 if way in ("poll", "question") else rng.choice(PAUSES_SECONDS),
             database=rng.choice(databases),
             resp=rng.choice((2, 2, 3)),
-            is_proxied=rng.random() < proxied,
+            is_proxied=rng.random() < proxied and way != "follow",
             user=rng.choice(("app", "app", "limited")),
         )
 
@@ -316,6 +326,9 @@ class _Visitor(Drawing):
             case "subscribe":
                 verb = rng.choice((b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"))
                 return [[(verb, rng.choice(PATTERNS if verb == b"PSUBSCRIBE" else CHANNELS))]]
+            case "follow":
+                keys = rng.choice(((), (), (b"PREFIX", b"q"), (rng.choice(self._keys),)))
+                return [[(*FOLLOW, rng.choice(LINKS_BACK), b"%d" % END_OF_LINK, *keys)]]
             case "question":
                 return [[one] for one in draw_questions(self, QUESTIONS)]
             case "disturbance":

@@ -1,0 +1,99 @@
+"""
+Checks the changes that ``MULTIPAXOS WATCH`` has sent to a client, which is called a *follower*.
+
+A follower names a *link*, an entry of the replicated log, and gets every later change of the
+strings that it follows. So if it starts from the values after that link, and applies the changes
+that it gets, it must have the right values after each later link. This checks the invariants I16
+and I17 in docs/reference/invariants.md.
+"""
+
+import json
+from collections import defaultdict
+from functools import cache
+
+from multipaxos.instruments.invariants.names import NO_GAP, NO_SILENT_WAIT
+from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.simulation.redis.judge.history import History, Place
+from multipaxos.instruments.simulation.redis.judge.shown import shown_call, shown_replies
+from multipaxos.instruments.simulation.redis.record import RecordedCall
+from multipaxos.machines.keyspace.databases import tagged
+from multipaxos.machines.texts import bytes_of, from_escaped
+from multipaxos.machines.versions.conversions import told_by
+
+Strings = dict[bytes, bytes]
+"""The keys that hold strings, with their values."""
+
+
+class Followers:
+    """Compares what followers have received with the states in a history."""
+
+    def __init__(self, history: History, links_due: int) -> None:
+        """Demand that a follower that is still connected has heard of *links_due* links."""
+        self._history, self._links_due = history, links_due
+        self._strings_after = cache(self._find_strings)
+
+    def check(self, call: RecordedCall) -> None:
+        """Check what the accepted *call* of MULTIPAXOS WATCH has led to."""
+        connection, database = call.connection, call.connection.route.database
+        follower = f"the {shown_call(call)} of {connection.name}"
+        first = int(call.requests[0][2])
+        changes: dict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
+        # Both a change and a heartbeat name a link, and so prove that earlier links are complete.
+        newest = first, 0
+        for kind, *words in connection.changes:
+            if kind == b"change":
+                link, index, key, value = words
+                if (link, index) < newest or link == first:
+                    raise InvariantViolation(NO_GAP, link, f"{follower} gets a change out of order")
+                changes[link].append((key, value))
+                newest = link, index + 1
+            elif kind == b"beat":
+                newest = max(newest, (words[0], 0))
+        known = _followed(call, self._strings_after(first, database))
+        for link in range(first + 1, newest[0]):
+            _apply(changes[link], known)
+            if (
+                wrong := known.items()
+                ^ _followed(call, self._strings_after(link, database)).items()
+            ):
+                key = shown_replies([min(wrong)[0]])
+                raise InvariantViolation(NO_GAP, link, f"{follower} has a wrong value for {key}")
+        has_ended = connection.is_orphaned or any(one[0] == b"gap" for one in connection.changes)
+        if connection.is_open and not has_ended and newest[0] < self._links_due:
+            raise InvariantViolation(NO_SILENT_WAIT, None, f"{follower} has fallen silent")
+
+    def _find_strings(self, link: int, database: int) -> Strings:
+        """Return the strings in a *database* after *link*."""
+        machine, state = self._history.places[self._history.end_of(link + 1)]
+        # An expired key is reported only when it is removed. At time 0, no key has expired.
+        place = Place(machine.at(0), state)
+        keys = place.after(tagged(("KEYS", "*"), database))[1]
+        values = {
+            str(key): place.after(tagged(("GET", str(key)), database))[1]
+            for key in (keys if isinstance(keys, tuple) else ())
+        }
+        return {
+            bytes_of(told_by(machine, key)): bytes_of(told_by(machine, value))
+            for key, value in values.items()
+            if isinstance(value, str)
+        }
+
+
+def _followed(call: RecordedCall, strings: Strings) -> Strings:
+    """Return those of the *strings* whose keys *call* follows."""
+    match call.requests[0][4:]:
+        case (b"PREFIX", prefix):
+            return {key: value for key, value in strings.items() if key.startswith(prefix)}
+        case (only,):
+            return {key: value for key, value in strings.items() if key == only}
+        case _:
+            return dict(strings)
+
+
+def _apply(changes: list[tuple[bytes, bytes]], strings: Strings) -> None:
+    """Apply *changes* to *strings*. A change is a key and its value as JSON; null deletes it."""
+    for key, text in changes:
+        if (value := json.loads(text)) is None:
+            strings.pop(key, None)
+        else:
+            strings[key] = bytes_of(from_escaped(value))
