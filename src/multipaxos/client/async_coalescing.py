@@ -1,4 +1,8 @@
-"""Batches the concurrent calls of asyncio tasks; see :mod:`multipaxos.client.coalescing`."""
+"""
+Combines calls that several asyncio tasks make at the same time into one request (a *batch*).
+
+The rules for batching are in :mod:`multipaxos.client.coalescing`.
+"""
 
 import asyncio
 from collections.abc import Sequence

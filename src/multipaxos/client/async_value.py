@@ -37,7 +37,8 @@ def connect_async(  # noqa: PLR0913 - the same arguments as connect
     """
     Create an asyncio client, which connects when you use ``await`` or ``async with`` on it.
 
-    For the arguments, see :func:`multipaxos.connect`.
+    The arguments give the servers' addresses, the timeout, the login and the TLS files. They are
+    described in :func:`multipaxos.connect`.
 
     >>> async def main():
     ...     async with connect_async("127.0.0.1:7001,127.0.0.1:7002") as value:
@@ -99,8 +100,11 @@ class AsyncValue(BaseValue, AsyncMethods):
         """
         Return an iterator over the changes of *key*, of the keys with *prefix*, or of everything.
 
-        The watch starts when it is entered (``async with``), or at the first iteration. For
-        *from_link* and for failures, see :meth:`Value.watch`.
+        The watch starts when it is entered (``async with``), or at the first iteration. If its
+        server fails, the watch continues at another server.
+
+        *from_link* is the number of an entry in the cluster's replicated log. If it is given, the
+        watch starts with that entry's changes. :meth:`Value.watch` has the details.
 
         >>> async def main():
         ...     async with connect_async("127.0.0.1:7001") as value, value.watch() as changes:

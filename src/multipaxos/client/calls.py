@@ -132,7 +132,11 @@ def chosen_in(outcome: Outcome) -> Chosen:
 
 
 def result_of(outcome: Outcome) -> Result:
-    """Return the result in *outcome*, or raise as :func:`chosen_in` does."""
+    """
+    Return the result in *outcome* if the command succeeded; otherwise raise the matching error.
+
+    :func:`chosen_in` chooses the error.
+    """
     return chosen_in(outcome).result
 
 

@@ -143,7 +143,11 @@ class Client:
         return refusal_of(command) or finish(self._send(command, timeout_seconds))
 
     def status(self, *, timeout_seconds: float = TIMEOUT_SECONDS) -> dict[str, Any]:
-        """Return the server's status; :mod:`multipaxos.runtime.node.status` describes it."""
+        """
+        Return the server's report on its own state, as a dict.
+
+        The fields are described in :mod:`multipaxos.runtime.node.status`.
+        """
         found = json.loads(self._ask("STATUS", timeout_seconds=timeout_seconds))
         assert isinstance(found, dict), "a status is an object"
         return found
@@ -175,9 +179,11 @@ class Client:
         """
         Yield the text of a backup in parts. The backup's checksum line is not included.
 
-        The backup is a snapshot of one server's state at one position in the log. Normally it
-        includes every write that was acknowledged before this call. If *stale* is true, the backup
-        works even without a majority of the servers, but it is marked as possibly out of date.
+        The backup is a copy of one server's state at one position in the log.
+
+        - By default, it includes every write that was acknowledged before this call.
+        - If *stale* is true, it can be made without a majority of the servers. It is then marked as
+          possibly out of date.
 
         *timeout_seconds* applies to each part. Raises RefusedError if the server cannot make a
         backup now.

@@ -109,8 +109,10 @@ def _tls_context(
 
     *named* holds the files of the CA, the certificate and the key; giving any of them turns TLS on.
     *is_wanted* is true for ``rediss://``, false for ``redis://``, and None if the addresses do not
-    say. Raises BadArgumentError if a file cannot be used, or if TLS is requested but the caller
-    opens the connections itself.
+    say.
+
+    Raises BadArgumentError if a file cannot be used. Also raises it if TLS is requested although
+    the caller opens the connections itself (*opens_itself*).
     """
     files = [None if file is None else user_path(file) for file in named]
     if is_wanted is False and any(files):

@@ -71,7 +71,7 @@ class Store(ABC):
 
     @abstractmethod
     async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
-        """Return what the public ``execute`` returns."""
+        """Run *command* through the public ``execute``, and return its outcome, even a failure."""
 
     async def _result(self, command: Sequence[Argument], seconds: Timeout, *kinds: type) -> Any:
         """Return the result of *command*, which must be of one of these *kinds*."""
@@ -417,7 +417,11 @@ class AsyncMethods(Store):
 
 
 class BlockingMethods(Store):
-    """The methods of :class:`AsyncMethods`, for a store whose :meth:`execute` blocks."""
+    """
+    The methods of a blocking store, such as ``get`` and ``set``.
+
+    They are generated from the coroutines of :class:`AsyncMethods`.
+    """
 
     @abstractmethod
     def execute(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:

@@ -86,7 +86,7 @@ class Pool:
     lock: threading.RLock = field(default_factory=threading.RLock)
 
     def __post_init__(self) -> None:
-        """Register for :meth:`after_fork`."""
+        """Arrange for :meth:`after_fork` to be called in the child process after a fork."""
         tell_after_fork(self)
 
     def after_fork(self) -> None:
@@ -185,7 +185,7 @@ class Pool:
         )
 
     def drop(self, session: ClientSession) -> None:
-        """Close a session that :meth:`make` made."""
+        """Close *session*, which came from :meth:`make`, and stop keeping track of it."""
         session.shell.close()
         with self.lock:
             self.shells.discard(session.shell)

@@ -28,7 +28,7 @@ PATIENCE_SECONDS = 2.0
 """
 How long to wait for each server in the first round of attempts. The wait doubles with each round.
 
-A server that hangs, or whose machine is gone, does not close its connections, so the client needs a
+A server that hangs, or whose host is gone, does not close its connections, so the client needs a
 timeout. This value is about the time that the other servers need to take over. Resending the
 request to another server is harmless, because the servers recognize a retry by its request id.
 """

@@ -83,10 +83,14 @@ class ClientSession:
 
     Each request is identified by the session's *name* and a *sequence* number.
 
-    A session makes one request at a time. It keeps its name even if a request ends with an Unknown
-    outcome, and so may still be on its way. Once the replicated log holds a newer request from this
-    session, the servers skip the old request. That is allowed, because an Unknown request may or
-    may not take effect. It also helps: a late request cannot undo what the program did afterwards.
+    A session makes one request at a time.
+
+    A request that ends with an Unknown outcome may still be on its way to the servers. The session
+    nevertheless keeps its name for the next request. Once the replicated log holds that newer
+    request, the servers skip the old one.
+
+    Skipping it is allowed, because an Unknown request may or may not take effect. It is also
+    useful: a late request cannot undo what the program did afterwards.
     """
 
     name: str
@@ -153,7 +157,7 @@ class ClientSession:
         attempts.patience += sum(map(len, command)) / SLOWEST_BYTES_A_SECOND
         takes_long = command[0].upper() in WALKING
         if takes_long:
-            # A read that visits all keys may be slow at any server. So first send MULTIPAXOS HELLO,
+            # A read that scans all keys may be slow at any server. So first send MULTIPAXOS HELLO,
             # whose reply shows that the server is not hung, and then give the server all the time
             # that is left.
             self._heard_at = -inf

@@ -1,7 +1,7 @@
 """
 Combine calls that several threads make at the same time into one shared request (a *batch*).
 
-See :mod:`multipaxos.client.coalescing`.
+The rules for batching are in :mod:`multipaxos.client.coalescing`.
 """
 
 import threading

@@ -99,11 +99,16 @@ class Value(BaseValue, BlockingMethods):
     only exception is :meth:`stale_get`, which may return older data.
 
     Each method tries one server after another until it gets an answer or times out. Retries reuse
-    the request id, so the command runs at most once. If there is no result, the method raises an
-    :class:`~multipaxos.client.errors.OutcomeError`: RefusedError (the command did not run and never
-    will), CommandError (it failed) or UnknownOutcomeError (no answer came in time). Only
-    :meth:`execute` returns such outcomes instead of raising them. If it is certain that nothing was
-    sent, the method raises NotReachableError.
+    the request id, so the command runs at most once. If there is no result, the method raises one
+    of these errors:
+
+    - RefusedError: the command did not run and never will.
+    - CommandError: the command failed.
+    - UnknownOutcomeError: no answer came in time.
+    - NotReachableError: it is certain that nothing was sent.
+
+    The first three are kinds of :class:`~multipaxos.client.errors.OutcomeError`. Only
+    :meth:`execute` returns these three as outcomes instead of raising them.
 
     If a program makes one request at a time, a successful write settles any earlier write whose
     outcome was unknown: the earlier write has either taken effect already, or never will.
@@ -131,10 +136,13 @@ class Value(BaseValue, BlockingMethods):
         With *key*, it yields only the changes to that key. With *prefix*, it yields the changes to
         all keys that begin with the prefix. With neither, it yields every change.
 
-        *from_link* is the number of an entry in the cluster's replicated log. If it is given, the
-        watch starts with that entry's changes. If no server has them any more, the first change
-        that is yielded has its *missed* attribute set. Without *from_link*, this call first asks
-        for the current log position, so it raises an error during an outage.
+        *from_link* is the number of an entry in the cluster's replicated log. It sets where the
+        watch starts:
+
+        - With *from_link*, the watch starts with that entry's changes. If no server has them any
+          more, the first change that is yielded has its *missed* attribute set.
+        - Without *from_link*, this call first asks for the current log position, so it raises an
+          error during an outage.
 
         If a server fails, the watch continues at another server, or waits until one is reachable.
         The iterator raises OtherServerError if all servers now hold another cluster's data. To end

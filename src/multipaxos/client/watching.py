@@ -148,9 +148,11 @@ async def newest_link(
         except CommandError:
             if key is not None:
                 raise
-    # No read has worked, which is possible with a user's own state machine. A change that is
-    # requested from now on will be in the link in progress or a later one. A watch starts after the
-    # returned link, so return the link before the one in progress. The watch may then begin with
+    # No read has worked, which is possible with a user's own state machine. So use the link that
+    # the servers are working on: every change that is requested from now on will be in that link or
+    # a later one.
+    #
+    # Subtract one, because a watch starts after the returned link. The watch may then begin with
     # changes that are older than this call.
     return max(0, servers.progress.link - 1)
 

@@ -3,6 +3,9 @@ The interface between the front end and its back end, which is a server or a pro
 
 The back end takes requests to the log that the servers replicate. A *link* is an entry of that log,
 and a request's *outcome* is its result and link, or the reason why it has none.
+
+The *state machine* is the code that applies commands to the data. It has numbered versions, and all
+servers of a cluster use the same version.
 """
 
 from abc import ABC, abstractmethod

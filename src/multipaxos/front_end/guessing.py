@@ -2,9 +2,11 @@
 Slows down clients that guess passwords, without locking anybody out.
 
 Delaying only the replies to wrong passwords would achieve little. A guesser could tell from the
-delay that its guess was wrong, and would not need to wait for the reply. So if a host keeps sending
-wrong passwords, the replies to its correct passwords are delayed too. The exception is the correct
-password of a user who has logged in from that host before.
+delay that its guess was wrong, and would not need to wait for the reply.
+
+So if a host keeps sending wrong passwords, the replies to its correct passwords are delayed too.
+The exception is a user who has logged in from that host before: that user's correct password is
+answered at once.
 
 The passwords for one user are checked one at a time, so a guesser gains nothing from opening more
 connections.

@@ -3,9 +3,12 @@ What a user may do. The rights that a command needs follow from the keys that it
 
 A read needs the right to read each key that it names, and a write needs the right to write them.
 Each right is a key prefix. So if a command derives further keys by adding a suffix to a named key,
-the same right covers them too. A command that names no key needs the right to all keys, unless an
-argument limits it to a prefix. Prefixes apply only in the databases that the user was given.
-Channels belong to no database.
+the same right covers them too.
+
+A command that names no key needs the right to all keys. If an argument limits such a command to a
+prefix, the right to that prefix is enough.
+
+Prefixes apply only in the databases that the user was given. Channels belong to no database.
 """
 
 import re

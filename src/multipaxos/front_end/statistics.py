@@ -158,7 +158,12 @@ class Statistics:
         self.add_error(caller, name, error)
 
     def add_error_reply(self, caller: ConnectionState, name: str, reply: resp.Reply) -> None:
-        """Count an encoded error, as :meth:`add_error` does."""
+        """
+        Count the error in *reply*, which is encoded in RESP.
+
+        *name* is the command's name, or empty if it is unknown. :meth:`add_error` does the
+        counting.
+        """
         self.add_error(caller, name, _failure_in(reply).text)
 
     def add_error(self, caller: ConnectionState, name: str, error: str) -> None:

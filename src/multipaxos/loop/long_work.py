@@ -37,9 +37,11 @@ def in_thread(work: Callable[[], T]) -> Steps[Callable[[], T]]:
     Start *work* in a thread, and yield until it has ended.
 
     Between two yields, the generator waits briefly for the thread, so that the thread gets to run.
-    The generator's result is a function that returns the result of *work*, or raises its exception.
-    Closing the generator aborts the work. If no thread can be started, the returned function does
-    the work itself.
+    Closing the generator aborts the work.
+
+    The generator's result is a function. Calling that function returns the result of *work*, or
+    raises the exception that *work* raised. If no thread can be started, the generator's result is
+    *work* itself, so the work is done when the caller calls it.
     """
     results, errors, is_dropped = list[T](), list[Exception](), False
 

@@ -1,4 +1,8 @@
-"""Finds a state machine by its name: a built-in one, or a class in another package."""
+"""
+Finds a state machine by its name: a built-in one, or a class in another package.
+
+A *state machine*, or *machine* for short, is the code that applies commands to the replicated data.
+"""
 
 import re
 from collections.abc import Callable, Mapping

@@ -9,6 +9,9 @@ A command in a log entry changes the charter from the next entry on. The servers
 by voting on it. A voter assumes certain earlier entries, and its vote counts only if those are the
 entries that end up in the log. So all voters on an entry agree on who the members are, and any
 change of members is safe. (Paxos Made Simple, section 3: the set of servers is part of the state.)
+
+The *state machine* is the code that applies commands to the stored data. Its behaviour has numbered
+versions, and a cluster may be running an older one.
 """
 
 from collections.abc import Iterator, Sequence
@@ -148,7 +151,7 @@ def quorums_of(voters: Sequence[PeerID], rules: Rules) -> Quorums:
     )
 
 
-# -------------------------------------------------------------------------------- commands in links
+# -------------------------------------------------------------------------- commands in log entries
 
 
 def begin_command(births: Sequence[tuple[PeerID, str]], rules: Rules) -> Command:

@@ -47,10 +47,10 @@ def contain(error: Exception) -> Failure:
 
 def contain_in_link(error: Exception) -> Failure:
     """
-    Handle *error* like :func:`contain`, in code whose result all servers must agree on.
+    Report *error* and return an error result, in code whose result all servers must agree on.
 
-    The difference is that a RecursionError is raised again: the depth of the stack differs between
-    servers, so the other servers might not get the same error.
+    A RecursionError is raised again instead: the depth of the stack differs between servers, so the
+    other servers might not get the same error. Any other exception is passed to :func:`contain`.
     """
     if isinstance(error, RecursionError):
         raise error

@@ -25,7 +25,10 @@ def result_to_plain(result: Result) -> Any:
 
 def result_from_plain(value: Any, *, depth: int = RESULT_DEPTH_MAX + 1) -> Result:
     """
-    Invert :func:`result_to_plain`; raise ValueError if *value* is not a valid result.
+    Convert the JSON *value* to a command's result; raise ValueError if it is not a valid result.
+
+    Lists become tuples, and ``{"error": text}`` becomes a Failure. This is the inverse of
+    :func:`result_to_plain`.
 
     Lists may nest at most *depth* levels, because the input is untrusted. The default is one more
     than the limit for a command's result, because a pipeline wraps its commands' results in a list.

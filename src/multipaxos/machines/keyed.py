@@ -149,7 +149,7 @@ class KeyedMachine(StateMachine):
 
     @override
     def __init_subclass__(cls) -> None:
-        """Set ``commands`` and ``coding`` of a new subclass, according to its version."""
+        """Give a new subclass the commands and the text conversions (``coding``) of its version."""
         super().__init_subclass__()
         cls.is_ours = cls.__module__.startswith(__package__)
         cls._takes_limit = cls.is_ours and cls.version > FOURTH_VERSION

@@ -12,6 +12,9 @@ layout.
 
 The *chain* is the log that the servers replicate, and a *link* is one of its entries. The
 *proposer* is the server that puts a request into a link.
+
+The *state machine* is the code that applies commands to the stored data. Its behaviour has numbered
+versions, and a cluster may be running an older one.
 """
 
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
@@ -148,9 +151,10 @@ class LongRequest(Measured):
     A long request (a command, pipeline or script) with its size and its parts already computed.
 
     A background thread computes them, so that the event loop does not have to. The object equals
-    the plain tuple of its words, and has the same effect on the state. But servers check for this
-    class, and take care that such a request does not delay others. For example, they write it to
-    disk in the background.
+    the plain tuple of its words, and has the same effect on the state.
+
+    Servers check for this class, and take care that such a request does not delay others. For
+    example, they write it to disk in the background.
     """
 
     def __init__(self, _words: Iterable[str]) -> None:
@@ -300,12 +304,16 @@ def effects_of(result: Command, writes: Sequence[Command]) -> Command:
 
 
 def is_effects(request: Command) -> bool:
-    """Tell whether *request* was made by :func:`effects_of`."""
+    """Tell whether *request* holds a script's writes and result, as made by :func:`effects_of`."""
     return first_condition_of(request) == REPLY
 
 
 def result_in(effects: Command) -> Command:
-    """Return the result that was given to :func:`effects_of`, without unpacking the writes."""
+    """
+    Return the script's result that the transaction *effects* holds, without unpacking the writes.
+
+    The transaction must have been made by :func:`effects_of`.
+    """
     return _first_part(effects)[1:]
 
 

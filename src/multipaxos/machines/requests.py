@@ -154,9 +154,10 @@ def kept_of(
     if is_kept_as_taken(machine, command, result):
         return result
     # Older releases kept only the marker TOO_LARGE. All servers must keep the same thing, so keep
-    # individual results only if the cluster is known to be new enough. For pipelines, the proof is
-    # that the cluster has a charter (its replicated list of members and settings), because both
-    # features came in the same release. For transactions, the proof is that it has a memory quota.
+    # individual results only if the cluster is known to be new enough:
+    # - For a pipeline, the cluster must have a charter (its replicated list of members and
+    #   settings), because both features came in the same release.
+    # - For a transaction, the cluster must have a memory quota.
     is_pipeline = (command[0] == PIPELINE and charter is not None) or (
         command[0] == TRANSACTION and quota_mib > 0
     )

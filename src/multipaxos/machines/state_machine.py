@@ -331,9 +331,10 @@ class StateMachine(ABC):
         self, state: State, commands: Iterable[Command]
     ) -> tuple[State, tuple[Result, ...]]:
         """
-        Return the state after *commands*, one after the other, and their results.
+        Apply *commands* in order; return the final state and the commands' results.
 
-        Equivalent to :func:`apply_safely` on each. A machine may override it for speed.
+        An invalid command changes nothing and gets an error result, as in :func:`apply_safely`. A
+        machine may override this method for speed.
         """
         results = []
         for command in commands:

@@ -2,11 +2,12 @@
 A migration is three passes over the source's keys: check that they fit, copy them, compare them.
 
 Only the keys that have a problem are remembered, so memory does not grow with the number of keys.
-Every step may be repeated, so a migration simply retries after a failover or an interruption.
+Every operation may be repeated, so a migration simply retries after a failover or an interruption.
 
-A pass takes the keys in batches. If the source or the target (a *side*) refuses a request, the
-batch is halved until the key at fault is alone. That key is tried again in small parts. If that
-fails too, the key is reported, and the later passes skip it.
+A pass takes the keys in batches, and calls a function (its *step*) on each batch. If the source or
+the target (a *side*) refuses a request, the batch is halved until the key at fault is alone. That
+key is tried again in small parts. If that fails too, the key is reported, and the later passes skip
+it.
 """
 
 import re

@@ -75,9 +75,11 @@ def key_counts(store: Store) -> dict[int, int]:
     """
     Return the number of keys in each non-empty database of *store*.
 
-    The counts normally come from INFO. DBSIZE is used instead for a multipaxos server, because that
-    server answers INFO from its local state, which may be out of date. DBSIZE is also used if INFO
-    has no counts, as happens with some hosted services.
+    The counts normally come from INFO. DBSIZE is used instead in two cases:
+
+    - The server is a multipaxos server. It answers INFO from its local state, which may be out of
+      date.
+    - INFO has no counts, as happens with some hosted services.
     """
     info = store.info()
     sizes: dict[int, int] = {}

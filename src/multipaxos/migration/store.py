@@ -239,7 +239,11 @@ class Store:
             raise MigrationError(str(error)) from error
 
     def _open_best(self) -> None:
-        """Connect to the master, which answers fastest. If none is found, use the first server."""
+        """
+        Connect to the master (the leader), which answers fastest.
+
+        If no master is found, use the first server.
+        """
         endpoints = [*self._endpoints]
         for endpoint in endpoints if len(endpoints) > 1 else ():
             with suppress(OutageError, NotReachableError):

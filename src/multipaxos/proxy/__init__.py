@@ -7,9 +7,10 @@ and encodes replies just as a server does, and a connection's state survives the
 A command takes effect at most once, even if the proxy resends it. A request gets an id when it is
 first sent: a client id and a sequence number. Until the cluster answers, the proxy resends the
 request with that same id, whichever server it tries. The cluster applies each request id only once,
-and remembers the whole result until the proxy uses the same client id for another request. The
-proxy gives a command a new id only if an answer proves that the earlier attempt can have no effect.
-The proxy's other messages to a server never change the data.
+and remembers the whole result until the proxy uses the same client id for another request.
+
+The proxy gives a command a new id only if an answer proves that the earlier attempt can have no
+effect. Requests are the only messages from the proxy that can change the data.
 
 Read the modules in this order: ``server_connection`` (the connection to one server), ``upstream``
 (choosing a server, and retries), ``requests`` (ids), ``long_reads``, ``waits``, ``feed``

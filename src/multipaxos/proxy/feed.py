@@ -3,10 +3,12 @@ Fetches the published messages for a proxy's subscribers, from whichever server 
 
 Messages are ordered by the replicated log, whose entries (*links*) are the same at all servers.
 Each answer from a server says up to which link it reaches, and the proxy's next call asks for all
-messages after that link. The proxy starts or ends a subscription only between two answers, and it
-tells the server of a new subscription before starting it. So a subscriber gets each message once
-and in order. If no server still has all the messages that a subscriber needs, the subscriber is
-disconnected.
+messages after that link.
+
+The proxy starts or ends a subscription only between two answers, and it tells the server of a new
+subscription before starting it. So a subscriber gets each message once and in order.
+
+If no server still has all the messages that a subscriber needs, the subscriber is disconnected.
 """
 
 from collections import Counter

@@ -67,7 +67,7 @@ class Passwords:
             self._try_next()
 
     def withdraw(self, attempt: Attempt) -> None:
-        """Forget *attempt*."""
+        """Remove *attempt* from the waiting attempts, so that it gets no answer."""
         attempts = self._waiting.get(who := _who_made(attempt), {})
         attempts.pop(attempt, None)
         if not attempts:

@@ -46,7 +46,7 @@ from multipaxos.trace import printable
 FINISHING_SECONDS_MAX = 10.0
 """
 How long a stopping proxy waits for the requests that are under way. This is long enough for the
-servers to elect a new master.
+servers to elect a new leader.
 """
 POLL_SECONDS = 0.02
 

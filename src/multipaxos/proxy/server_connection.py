@@ -2,7 +2,8 @@
 The connection to one server. It logs in, asks for the server's status, and reconnects.
 
 The *chain* is the cluster's replicated log, and a *link* is one of its entries. Restoring a backup
-or recovering a cluster begins a new chain with a new name, and makes the old one obsolete.
+or recovering a cluster begins a new chain with a new name, and makes the old one obsolete. The
+*master* is the cluster's elected leader.
 """
 
 from collections.abc import Callable, Sequence
@@ -61,7 +62,7 @@ class Wire(Protocol):
         """Send *data*."""
 
     def close(self) -> None:
-        """Close now."""
+        """Close the socket at once."""
 
 
 class Receiver:
@@ -76,7 +77,7 @@ class Receiver:
         self._reader = hiredis.Reader()
 
     def receive(self, data: bytes) -> None:
-        """Take *data* from the server."""
+        """Parse *data* from the server, and pass each complete reply to the connection."""
         self._reader.feed(data)
         if self.connection is not None:
             self.connection.note_activity()
@@ -108,7 +109,7 @@ class Surroundings:
 
 
 Credentials: TypeAlias = tuple[str, bytes] | tuple[()]
-"""A user and a password, or nothing."""
+"""A user name and a password; an empty tuple for a login without a password."""
 
 
 class ServerConnection:
@@ -157,8 +158,9 @@ class ServerConnection:
         """When to send the next ping, or to connect again."""
         self.wary_until = -inf
         """
-        The time until which this server loses the preference that the proxy normally gives to the
-        master. It is set when the proxy leaves the server because it stopped answering.
+        The proxy normally prefers the master. Until this time, it does not give this server that
+        preference. The time is set when the proxy leaves this server because the server has stopped
+        answering.
         """
         self.shunned_until = -inf
         """
@@ -236,7 +238,7 @@ class ServerConnection:
             wire.close()
 
     def fail(self, why: str) -> None:
-        """Close, because the socket has ended or the server has sent an error."""
+        """Close the connection, because the socket has ended or the server has sent an error."""
         self.is_refused = why.startswith(("WRONGPASS", "NOAUTH"))
         if self.status is None:
             self._next_at += REFUSED_SECONDS if self.is_refused else REST_SECONDS_MAX
@@ -248,7 +250,7 @@ class ServerConnection:
         self._due_at = max(self._due_at, self._around.clock.seconds() + self._patience)
 
     def receive(self, reply: Any) -> None:
-        """Take a *reply* of the server."""
+        """Handle a *reply* from the server: an error, an answer to a call, or a status."""
         if isinstance(reply, hiredis.ReplyError):
             self.fail(str(reply))
         elif isinstance(reply, bytes) and reply != b"OK":

@@ -3,7 +3,8 @@ Chooses a server, and sends each call again until it has its outcome or its time
 
 A *call* is a message to a server that needs an answer. The calls that submit a command to the
 cluster are called *requests*. A *notice* is a message that gets no answer. The *chain* is the
-cluster's replicated log, and a *link* is one of its entries.
+cluster's replicated log, and a *link* is one of its entries. The *master* is the cluster's elected
+leader.
 """
 
 from collections import OrderedDict
@@ -33,9 +34,13 @@ while the network still loses all large packets to that server.
 """
 RESUMED_SECONDS = 1.0
 """
-The time after which an outage counts as over. If a call gets stuck again later than this, its
-timeout starts afresh. This does not apply to requests. It is meant for long-lived calls, such as a
-blocked client's BLPOP, which may last through several outages.
+The number of seconds after which an outage counts as over.
+
+A call is *stuck* if it is refused or has no server. If a call gets stuck again after this many
+seconds without being stuck, its timeout starts afresh. This is meant for long-lived calls, such as
+a blocked client's BLPOP, which may last through several outages.
+
+The rule does not apply to requests (calls that submit a command).
 """
 BYTES_UNDER_WAY = 4 * 2**20
 """The limit on the total size of the requests under way. Further requests wait in a queue."""
@@ -146,7 +151,7 @@ class Upstream:
         ]
 
     def reasons(self) -> str:
-        """Say of each server why it cannot be used."""
+        """Return a text that lists each server with the reason why it cannot be used."""
         return "; ".join(
             f"{shown(at)}: {connection.why_not}" for at, connection in self.connections.items()
         )

@@ -47,7 +47,7 @@ class TcpWire(Protocol):
             self._early.append(data)
 
     def close(self) -> None:
-        """Close now."""
+        """Close the connection at once, or cancel the attempt to connect."""
         if self._tcp is None:
             self._connecting.cancel()
         else:

@@ -1,4 +1,8 @@
-"""Builds a server from its options, with its state machine, its storage and its Paxos replica."""
+"""
+Builds a server from its options, with its state machine, its storage and its Paxos replica.
+
+The *replica* is the object that runs the Paxos protocol for this server.
+"""
 
 import os
 from collections.abc import Callable, Sequence

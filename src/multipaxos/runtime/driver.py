@@ -6,7 +6,8 @@ It returns the event's effects in an *outbox*: a save to disk, messages, timers 
 clients.
 
 The protocol decides the entries of the replicated log one after the other. Each entry is called a
-*link*. A *long* link is one that is large or slow to apply.
+*link*. A *long* link is one that is large or slow to apply. The *master* is the cluster's elected
+leader.
 
 The same driver runs on a real server and, with a simulated clock, disk and network, in the
 simulator.
@@ -56,8 +57,8 @@ LONG_PATIENCE_SECONDS = 10.0
 """
 The time limit that replaces PATIENCE_SECONDS for a large save, which may write about 1 GB.
 
-A large save writes a big log entry, a checkpoint of the whole state, or a snapshot received from a
-peer.
+A large save writes a big log entry, a checkpoint of the whole state, or a copy of the whole state
+that a peer has sent.
 """
 
 ASKS = 4
@@ -126,20 +127,26 @@ class Observer(Protocol):
 @dataclass(eq=False, repr=False)
 class Driver:
     """
-    Runs one server's protocol object (*replica*) with a real or simulated disk, network and clock.
+    Runs one server's Paxos protocol, with a real or simulated disk, network and clock.
 
-    For each event, the protocol returns an *outbox* of effects, which may include a save to disk.
-    Invariant (SavedBeforeSent): the other effects are performed only after that save has finished.
-    Only the effects in the outbox's *before_save* do not wait.
+    *replica* is the protocol object. For each event, it returns an *outbox*: a record of the
+    event's effects. One of these effects may be a save to disk. The driver performs them in this
+    order:
 
-    If the disk is slow or a save is large, the *worker* runs the save in the background. New events
-    meanwhile wait in a backlog, so each event is still finished before the next one begins.
+    1. The few effects that need not wait for the disk (the outbox's *before_save*).
+    2. The save.
+    3. All other effects. They never begin until the save has finished (invariant SavedBeforeSent).
+
+    If the disk is slow or a save is large, *worker* runs the save in the background. New events
+    wait in a backlog meanwhile, so each event is finished before the next one begins.
 
     During a background save, the rest of the server keeps running, and may read the results of
-    decided log entries. That is unsafe if a decision relies on a vote that is still being saved.
-    When the protocol's ``save_decides`` says that this can happen, saves stay in the event loop.
-    The result of a large or slow entry is still saved in the background if the entry was already
-    known to be decided before the current event.
+    decided log entries. That would be unsafe if an entry was decided by a vote that is not on disk
+    yet. The protocol's attribute ``save_decides`` tells whether this risk exists. If it does, only
+    two kinds of save run in the background:
+
+    - A large save that records no newly decided entry.
+    - The save of a large or slow entry that was known to be decided before the current event.
 
     Events also wait in the backlog before the protocol starts. During that time, *alarm* checks
     with the peers whether this server's disk was replaced by an old copy.

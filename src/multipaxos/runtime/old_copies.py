@@ -47,12 +47,14 @@ process starts.
 
 class OldCopyAlarm:
     """
-    Finds out whether *replica* has started from an old copy of its disk, by asking its peers.
+    Finds out whether this server has started from an old copy of its disk, by asking its peers.
 
-    *run* is a random id of this process. *saves* is how many times the state has been saved,
-    according to the disk. The server starts the replication protocol once all peers have answered,
-    or after *wait_seconds* at the latest. If *is_restored* is true, the operator has declared that
-    the disk is old, so no peer is asked.
+    *replica* is the object that runs the Paxos protocol. *run* is a random id of this process.
+    *saves* is how many times the state has been saved, according to the disk.
+
+    The server starts the protocol once all peers have answered, or after *wait_seconds* at the
+    latest. If *is_restored* is true, the operator has declared that the disk is old, so no peer is
+    asked.
     """
 
     def __init__(

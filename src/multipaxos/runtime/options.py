@@ -1,7 +1,8 @@
 """
 A server's start-up options.
 
-A *strategy* is a mixin that adds one feature to the protocol.
+A *strategy* is a mixin that adds one feature to the protocol. The *master* is the cluster's elected
+leader.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""A server as a process: reactor, output, signals and exit codes."""
+"""Runs a server as a process of its own, and handles its reactor, output, signals and exit code."""
 
 import gc
 import os

@@ -1,4 +1,8 @@
-"""One server: a node (a member of the cluster), with its ports for peers, clients and metrics."""
+"""
+One server: a node, with its ports for peers, clients and metrics.
+
+The *node* is the part of a server that takes part in the cluster. It does not listen for clients.
+"""
 
 import select
 from collections.abc import Callable, Iterator
@@ -87,7 +91,7 @@ class Server(Node):
         self._http = ExitStack()
 
     def listen(self) -> None:
-        """Open the sockets; NotStartedError if an address cannot be listened on."""
+        """Open the sockets. Raises NotStartedError if the server cannot listen on an address."""
         self.messenger.listen(self.reactor, self.options.peer_address)
         self._keepalive.cover(self.messenger.stream_port.listening)
         port = self.port

@@ -3,6 +3,8 @@ A connection's state, and the actions that a connection can perform.
 
 Each request of a client is turned into an *action*: an object that says what the connection must
 do.
+
+The *state machine* (or *machine*) is the code with which every server applies commands to the data.
 """
 
 from collections.abc import Mapping
@@ -147,7 +149,7 @@ class CommandRules:
     """The limits on the size of a request from a client that has logged in."""
 
     def __post_init__(self) -> None:
-        """Derive the tables from the machine's commands."""
+        """Build the lookup tables from the commands of the state machine."""
         object.__setattr__(self, "limits", limits_for(self.value_bytes_max, memory_bytes()))
         declared = COMMANDS if self.machine.is_built_in else {}
         plain = {

@@ -1,8 +1,9 @@
 """
 Turns each request of a client into an action that says what to do. It does no I/O.
 
-Connection and server commands follow Redis. The state machine defines its own commands, and all
-other features are subcommands of ``MULTIPAXOS``.
+Connection and server commands follow Redis. The data commands are defined by the *state machine*
+(or *machine*): the replaceable code with which every server applies commands to the data. All other
+features are subcommands of ``MULTIPAXOS``.
 """
 
 from collections.abc import Mapping, Sequence
@@ -85,9 +86,12 @@ def plain_command(
     """
     Convert *request* to a command of the state machine. This is a fast path for the usual cases.
 
-    Return None if the request is invalid, large, or not allowed by *rights*. Also return None for a
-    command that may block, needs a random number, or does not belong to the state machine. In all
-    these cases, use :func:`interpret`, which also produces the error replies.
+    Return None in these cases:
+
+    - The request is invalid, large, or not allowed by *rights*.
+    - The command may block, needs a random number, or does not belong to the state machine.
+
+    The caller must then use :func:`interpret`, which also produces the error replies.
     """
     name, words, has_value, reads = rules.names.get(request[0], _UNKNOWN)
     if not name or name in TABLE:

@@ -1,4 +1,9 @@
-"""Commands that Redis lacks: requests with ids, stale reads and server status."""
+"""
+Commands that Redis lacks: requests with ids, stale reads and server status.
+
+The *state machine* is the code that applies commands to the data. It has numbered versions, and all
+servers of a cluster use the same version.
+"""
 
 import re
 import secrets
@@ -252,9 +257,11 @@ def shared_pipeline(arguments: Sequence[bytes], rules: CommandRules) -> Command:
     is_any_known = any(command is not LEFT_OUT for command in checked)
     if not is_any_known or (LEFT_OUT in checked and machine.refusal(LEFT_OUT) != ALONE.text):
         # A command that cannot run was replaced by the placeholder LEFT_OUT, which must fail with
-        # the error ALONE so that the client resends the command. A custom state machine might
-        # accept the placeholder, or give a different error. Refuse the whole batch in that case,
-        # and also if no command can run.
+        # the error ALONE so that the client resends the command.
+        #
+        # Refuse the whole batch in two cases:
+        # - No command can run.
+        # - A custom state machine would accept the placeholder, or give it a different error.
         raise RefusedError("ERR these commands cannot be done together")
     bounded = [machine.bounded(command, rules.value_bytes_max) for command in checked]
     return pipelines.pack(bounded, reads=all(map(machine.is_read, bounded)))

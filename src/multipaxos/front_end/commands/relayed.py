@@ -9,7 +9,8 @@ message, so the proxy can send it again to any server. A *notice* is a message t
 and that the server remembers until the connection ends. A later release may add fields at the end
 of a message.
 
-A *link* is an entry of the log that the servers replicate.
+A *link* is an entry of the log that the servers replicate. The *state machine* is the code that
+applies those entries to the data; it has numbered versions.
 """
 
 from collections.abc import Iterator
@@ -68,7 +69,7 @@ class Message(Struct, array_like=True, tag=True):
 
 
 class Ping(Message):
-    """Asks for a :class:`Status`."""
+    """Asks whether the proxy can use this server. The server answers with a :class:`Status`."""
 
 
 class Status(Message):

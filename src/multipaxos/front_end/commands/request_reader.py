@@ -379,8 +379,8 @@ class _Headers:
         piece = bytes(stream[begin + start : begin + stop])
         arguments = piece.split(b"\r\n", 2 * left)[1:-1:2]
         if len(arguments) < _RUN_MIN:
-            # Too few arguments to be worth splitting. If the slice was cut short by the end of the
-            # input, more may still arrive, so try again later. Otherwise give up on splitting.
+            # There are too few arguments to be worth splitting. If ``piece`` was cut short by the
+            # end of the input, more may arrive, so try again later. Otherwise give up on splitting.
             self._is_splitting = len(piece) < stop - start
             return False
         packed = _pack(tuple(arguments)).partition(b"\r\n")[2]

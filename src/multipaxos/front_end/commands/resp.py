@@ -249,8 +249,9 @@ def _for_any_client(text: str) -> str:
     """
     If *text* is a base64-encoded binary value, convert it to text with escaped bytes.
 
-    Clients of release 0.3.0 can read only the escaped form. However, if the escaped form would be
-    mistaken for a base64 value, return *text* unchanged.
+    The conversion is needed because clients of release 0.3.0 can read only the escaped form.
+
+    If the escaped form would itself be mistaken for a base64 value, return *text* unchanged.
     """
     escaped = as_escaped(text)
     return text if escaped.startswith(PACKED) and bytes_of(escaped) != bytes_of(text) else escaped
@@ -266,7 +267,11 @@ def link_and_result(link: int, result: Result, *, is_packed: bool = False) -> Re
 
 
 def link_and_pieces(link: int, result: Result, *, is_packed: bool = False) -> Reply | Pieces:
-    """Encode the same reply as :func:`link_and_result`, but in chunks if *result* is long."""
+    """
+    Encode an array of two items: the log position *link*, and *result* as JSON.
+
+    A long result is encoded in chunks. A short one is encoded at once, by :func:`link_and_result`.
+    """
     if is_short(result):
         return link_and_result(link, result, is_packed=is_packed)
     return _link_and_pieces(link, result, partial(as_json, is_packed=is_packed))

@@ -45,8 +45,8 @@ AT_ONCE = frozenset({"MULTI", "EXEC", "DISCARD", "WATCH", "QUIT", "RESET"})
 
 WATCHED_KEYS_MAX = 16 * 1024
 """
-The most keys that one connection may watch. The limit exists because the master serves nobody else
-while it checks them.
+The most keys that one connection may watch. The limit exists because the master (the elected
+leader) serves nobody else while it checks them.
 """
 COMMAND_OVERHEAD_BYTES = 200
 """Roughly how many bytes of memory a queued command takes in addition to its name and arguments."""

@@ -47,7 +47,7 @@ class Budget(Generic[K]):
         """For each object in an unsent reply, by id(): how many clients' replies contain it."""
 
     def __contains__(self, client: K) -> bool:
-        """Tell whether the latest :meth:`hold` call for *client* gave more than FREE_BYTES."""
+        """Tell whether *client* held more than FREE_BYTES when :meth:`hold` last recorded it."""
         return client in self._held
 
     def hold(self, client: K, size: int) -> None:

@@ -122,7 +122,11 @@ class Channels:
         self.on_change(kind, name)
 
     def remove(self, subscriber: "Subscriber", kind: NameKind, name: str, user: str) -> None:
-        """Undo :meth:`add`."""
+        """
+        Unsubscribe *subscriber* from the channel or pattern *name*.
+
+        *user* must be the user that was passed to :meth:`add` for this subscription.
+        """
         audiences = self.audiences[kind]
         self.on_change(kind, name)
         del audiences[name][subscriber]

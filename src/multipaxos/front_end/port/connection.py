@@ -60,8 +60,11 @@ GIVEN_UP_SECONDS = 0.5
 """
 How long a client must have waited for a reply before its half-close counts as giving up.
 
-The request of a client that gives up is dropped. A client that half-closes sooner is still served,
-because some clients close their sending side right after the request, and then read the replies.
+To half-close is to close only the sending side of the connection.
+
+- If the client has waited this long, its request is dropped.
+- If the client half-closes sooner, it is served as usual. Some clients half-close right after
+  sending a request, and then read the replies.
 """
 LINGER_SECONDS = 0.02
 """How often a stopping server checks whether a client has received its last replies."""
@@ -498,17 +501,21 @@ class ClientConnection(Protocol):
         self.count_memory()
         if self._is_closing or self._input_has_ended:
             return
-        # Keep reading while a request is pending, to notice a disconnect, but only up to
-        # READ_AHEAD_BYTES. That limit does not apply if the next request to be served is still
-        # incomplete, because a large request could otherwise never arrive in full.
+        # Keep reading while a request is pending, in order to notice a disconnect. Stop once more
+        # than READ_AHEAD_BYTES are buffered.
+        #
+        # That limit does not apply if the next request to be served is incomplete, because a large
+        # request could otherwise never arrive in full.
         is_full = len(self.intake) > READ_AHEAD_BYTES and not (
             self._is_free and self.intake.is_within_request
         )
         if self.output.is_full or self.dispatcher.waiter is not None:
             # The client is not reading its replies, or waits in a blocking command. Keep reading
-            # its input if it has logged in. Some clients send a whole pipeline before they read any
-            # reply, and we must notice when a blocked client disconnects. The memory budget still
-            # limits the input buffer.
+            # its input if it has logged in. There are two reasons:
+            # - Some clients send a whole pipeline before they read any reply.
+            # - We must notice when a blocked client disconnects.
+            #
+            # The memory limit for all clients keeps the input buffer from growing without bound.
             is_full = not self.intake.caller.is_trusted
         if is_full != self._input_is_stopped:
             self._input_is_stopped = is_full

@@ -3,6 +3,8 @@ Serves EXEC: submits the commands that a client has queued since MULTI, and buil
 
 The queuing itself is done in ``commands.transactions``. In this module, *caller* is the state of
 the client's connection, which holds the queued commands.
+
+The *state machine* is the code that applies commands to the data. It has numbered versions.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -61,9 +63,11 @@ def pack_queued(proposals: Proposals, caller: ConnectionState, machine: StateMac
     dated, now = proposals.port.rules.machine.dated, wall_milliseconds()
     commands = [dated(action.command, now) for action in actions if isinstance(action, Propose)]
     # Submit the commands as a pipeline where possible, because that is cheaper than a transaction.
-    # A transaction is needed to check conditions, such as those of WATCH. It is also used for
-    # writes, if the state machine is new enough. When memory is full, a transaction is refused as a
-    # whole, whereas a pipeline might have only some of its writes refused.
+    # Use a transaction in two cases:
+    # - There are conditions to check, such as those of WATCH.
+    # - There are writes, and the cluster's version of the state machine is new enough. When memory
+    #   is full, a transaction is refused as a whole, whereas a pipeline might have only some of its
+    #   writes refused.
     may_exceed = pipelines.knows_fingerprints(machine) and not all(map(machine.is_read, commands))
     if caller.conditions or may_exceed:
         command = pipelines.pack_conditional(caller.conditions, commands)
@@ -153,8 +157,8 @@ def _replies(
             reply = reply_at_once(cast("Question", action), port, caller)
             yield from [reply] if isinstance(reply, bytes) else reply
             if not isinstance(action, bytes):
-                # Computing this reply may have taken long. An empty piece makes the writer pause,
-                # so that other clients can be served.
+                # Computing this reply may have taken long. Yielding empty bytes makes the writer
+                # pause, so that other clients can be served.
                 yield b""
 
 

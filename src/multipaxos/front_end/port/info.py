@@ -80,7 +80,11 @@ def info_text(info: Info, words: Collection[str]) -> str:
 
 
 def info_in(text: str) -> Info:
-    """Undo :func:`info_text`."""
+    """
+    Parse the *text* of an INFO reply into its sections, each with its fields.
+
+    This is the inverse of :func:`info_text`.
+    """
     sections = (section.splitlines() for section in text.split("\r\n\r\n") if section)
     return {
         title.removeprefix("# "): dict(line.partition(":")[::2] for line in lines)

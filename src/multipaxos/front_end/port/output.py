@@ -1,4 +1,8 @@
-"""Writes a connection's replies. A long one is encoded only as fast as the client reads it."""
+"""
+Writes a connection's replies. A long one is encoded only as fast as the client reads it.
+
+A long reply comes from a generator that yields it in *pieces*, which are chunks of encoded bytes.
+"""
 
 from collections.abc import Callable
 
@@ -19,7 +23,7 @@ class Output:
         on_error: Callable[[Exception], None],
     ) -> None:
         """
-        Write to *tcp*. A long reply is written in steps, which *slices* schedules.
+        Write to *tcp*. The scheduler *slices* is used to write a long reply bit by bit.
 
         *on_end* is called when such a reply has been written completely. *on_error* gets any
         exception that is raised while it is encoded.

@@ -1,9 +1,10 @@
 """
 Bounds the time that all clients together get in one turn of the event loop.
 
-Thousands of clients may send at the same moment. Serving them all at once would delay the master's
-timers and its messages from other servers. It would then fail to renew its lease (its time-limited
-right to lead), and stop being master.
+Thousands of clients may send at the same moment. That is a danger for the *master*, the server that
+was elected to lead. Serving all those clients at once would delay its timers and the messages from
+other servers. The master would then fail to renew its lease (its time-limited right to lead), and
+stop being master.
 """
 
 from collections import OrderedDict
@@ -18,9 +19,11 @@ class Turns:
     Postpones the serving of connections once the clients have used up their allowance of time.
 
     Newly arrived requests share one allowance, and postponed requests share another, so that
-    neither kind starves. The allowance for new requests is not renewed in every turn of the event
-    loop, but only after it is used up and a connection has been postponed. This way, a server with
-    little to do needs no timer to renew it.
+    neither kind starves.
+
+    The allowance for new requests is renewed only after it is used up and a connection has been
+    postponed, rather than in every turn of the event loop. This way, a server with little to do
+    needs no timer to renew it.
     """
 
     def __init__(self, clock: Scheduler) -> None:

@@ -5,10 +5,14 @@ WATCH notes the number of the newest *link*, which is an entry of the replicated
 transaction runs only if no later link has written a watched key: see
 :mod:`multipaxos.chain.watches`.
 
-Normally, this is checked by the server that proposes the transaction for the log. Before version 8
-of the state machine, that server may be unable to do so. The transaction then checks that the
-watched keys still have the same values. In addition, the server that received the WATCH checks for
-writes, but it sees only those made before EXEC.
+Normally, that condition is checked by the server that proposes the transaction for the log.
+
+The *state machine* is the code that applies commands to the data, and it has numbered versions.
+Before version 8, the proposing server may be unable to check the condition. Two weaker checks are
+then made:
+
+- The transaction checks that the watched keys still have the same values.
+- The server that received the WATCH checks for writes. It sees only those made before EXEC.
 """
 
 from collections.abc import Sequence

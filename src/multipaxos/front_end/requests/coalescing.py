@@ -49,7 +49,8 @@ class Coalescer(Generic[Caller]):
         self._reads: dict[Caller, Command] = {}
         """
         The reads that wait to be submitted. They never share a request with writes, because the
-        master can answer a request of only reads without adding to the replicated log.
+        master (the elected leader) can answer a request of only reads without adding to the
+        replicated log.
         """
         self._alone: dict[Caller, Command] = {}
         """The waiting commands that must not share a request."""
@@ -97,9 +98,12 @@ class Coalescer(Generic[Caller]):
         """
         Remove a *caller* that has given up, and return its command, or None if it has none here.
 
-        If the command is already part of a submitted request, and no other caller waits for that
-        request, the request is withdrawn. If other callers do wait, it is cancelled only if it has
-        not reached any server yet. In that case, the other callers' commands are submitted again.
+        If the command is already part of a submitted request, there are three cases:
+
+        - No other caller waits for that request. The request is withdrawn.
+        - Other callers wait, and the request has reached no server yet. The request is cancelled,
+          and their commands are submitted again.
+        - Other callers wait, and the request has reached a server. The request goes on.
         """
         for request_id, (commands, gone) in self._under_way.items():
             if caller in commands and caller not in gone:

@@ -1,7 +1,8 @@
 """
-The interface through which connections, the I/O worker and proxies submit their requests.
+The interface through which the requests of clients are submitted to the cluster.
 
-It is implemented by each *back end*, which is a server or a proxy. A request's *outcome* is its
+It is used by connections, by the I/O worker (a fast path for busy connections) and by proxies. It
+is implemented by each *back end*, which is a server or a proxy. A request's *outcome* is its
 result, or says that it was refused or that its fate is unknown.
 """
 

@@ -1,11 +1,14 @@
 """
 Submits the pops of blocked clients, and ensures that no element is lost if a client leaves.
 
-A pop keeps its request id however often it is sent, so it is applied only once. When a client
-leaves, its pop cannot simply be dropped, because other servers may already hold copies of the pop.
-Instead, a no-op is submitted under the same request id. The servers apply either the pop or the
-no-op, whichever reaches the replicated log first, and the result shows which it was. If the pop was
-applied, the popped element is pushed back, unless the command has moved it to another list.
+A pop keeps its request id however often it is sent, so it is applied only once.
+
+When a client leaves, its pop cannot simply be dropped, because other servers may already hold
+copies of the pop. Instead, a no-op is submitted under the same request id. The servers apply either
+the pop or the no-op, whichever reaches the replicated log first, and the result shows which it was.
+
+If the pop was applied, the popped element is pushed back. An element that the command has moved to
+another list stays there.
 """
 
 from collections.abc import Callable

@@ -42,7 +42,7 @@ The label of the requests that carry the source of a script to all servers. Thes
 UNDER_WAY_MAX = 128
 """
 The maximum number of script requests that may be under way at once. A limit is needed because each
-request takes a place in the master's queue.
+request takes a place in the queue of the master (the elected leader).
 """
 _NO_SOURCE = Stop.SOURCE.report().words()
 
@@ -80,9 +80,11 @@ class ScriptRequests(ABC):
         """
         Drop *job* because a client has given up on it, and return whether it was dropped.
 
-        A job that has reached a server cannot be dropped, so its writes may still be applied. Its
-        outcome is then ignored, unless *has_other_clients* says that other clients share the job
-        and still wait for it.
+        A job that has reached a server cannot be dropped, so its writes may still be applied. What
+        happens to its outcome then depends on *has_other_clients*:
+
+        - If true, other clients share the job and wait for it, so the outcome is delivered.
+        - If false, the outcome is ignored.
         """
         request_id = next((key for key, jobs in self._submitted.items() if job in jobs), None)
         if request_id is not None:

@@ -6,7 +6,10 @@ their rules. A server's *life* lasts until it loses its disk, however often it r
 is the simulator's own, as opposed to a server's drifting clock. A *wire* is the one-way path from
 one server to another. Codes such as I12 name the invariants in docs/reference/invariants.md.
 
-The simulator runs the same classes, through the same driver, as a real server. Reading order:
+The simulator runs the same protocol classes as a real server. It also uses the same *driver*, the
+object that performs the protocol's effects: it saves, sends and sets timers.
+
+Reading order:
 
 - the cluster: clock, network, manual_network, disks, servers, cluster
 - what happens to it: random_source, workloads, nemesis, operations, recipes

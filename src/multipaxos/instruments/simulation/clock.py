@@ -33,7 +33,7 @@ class Planned:
 
 
 class TooManyStepsError(Exception):
-    """A run has exceeded its limit on steps; the message gives the limit."""
+    """A run has exceeded its limit on scheduled actions; the message gives the limit."""
 
 
 class VirtualTime:
@@ -68,7 +68,7 @@ class VirtualTime:
         return self.plan(self.now + seconds, Planned(operator.call, action))
 
     def step(self, limit: float = math.inf) -> bool:
-        """Go to the next planned action and run it; False if there is none up to *limit*."""
+        """Run the next planned action; return False if none is due by the true time *limit*."""
         planned = self._planned
         while planned and planned[0][0] <= limit:
             at, _, first = heappop(planned)
@@ -87,7 +87,7 @@ class VirtualTime:
         return [planned for _, _, planned in sorted(self._planned) if not planned.cancelled]
 
     def run_until(self, end: float) -> None:
-        """Run all that is planned up to the true time *end*, and stop there."""
+        """Run every action that is due by the true time *end*; then advance the time to *end*."""
         while self.step(end):
             pass
         self.now = max(self.now, end)

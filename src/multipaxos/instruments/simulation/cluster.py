@@ -92,7 +92,7 @@ class SimulatedCluster(Processes):
 
     def retry(self, call: ClientCall, uid: PeerID) -> None:
         """
-        Send *call* to *uid*, under the same request id as any earlier attempt.
+        Send *call* to server *uid*. Every attempt of a call carries the same request id.
 
         On the first attempt, the client learns which link the server is deciding, as a real client
         does. No earlier link can hold the request. That link's number is kept in ``call.since`` and
@@ -131,7 +131,7 @@ class SimulatedCluster(Processes):
         self.time.run_until(self.time.now + seconds)
 
     def run_until(self, condition: Callable[[], bool], *, limit_seconds: float) -> bool:
-        """Run event by event until *condition* holds; False if it did not in *limit_seconds*."""
+        """Run until *condition* holds, for at most *limit_seconds*; return whether it holds."""
         end = self.time.now + limit_seconds
         while not condition():
             if not self.time.step(end):
@@ -278,7 +278,7 @@ class SimulatedCluster(Processes):
     # -- the network -------------------------------------------------------------------------------
 
     def partition(self, *groups: Sequence[PeerID]) -> None:
-        """Let nothing through between *groups*."""
+        """Block all messages between servers that are in different *groups*."""
         self.network.wires.partition(*(tuple(group) for group in groups))
         self._note_wires()
 

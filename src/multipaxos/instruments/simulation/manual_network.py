@@ -37,7 +37,7 @@ class ManualNetwork:
         return [*self.held, *self.network.under_way()]
 
     def find(self, sender: PeerID, receiver: PeerID, kind: str) -> Envelope:
-        """Return the oldest held envelope from *sender* to *receiver* with a message of *kind*."""
+        """Return the oldest held message of type *kind* that *sender* sent to *receiver*."""
         for envelope in self.held:
             if way_of(envelope) == f"{sender}->{receiver} {kind}":
                 return envelope
@@ -56,7 +56,7 @@ class ManualNetwork:
         )
 
     def describe(self) -> str:
-        """List what is held, oldest first."""
+        """Return a text that lists the held messages, oldest first."""
         return ", ".join(map(way_of, self.held)) or "nothing"
 
     def deliver(self, envelope: Envelope) -> None:

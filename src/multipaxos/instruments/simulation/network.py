@@ -61,9 +61,11 @@ class Hindrance:
     Fault probabilities for one kind of message, which replace those of the network model.
 
     *detour* is the probability that a single message gets an extra delay. Such delays hardly slow
-    Paxos down, since it waits only for the quickest answers. So there are also *jams*: periods of
-    up to *detour_seconds_max* in which all messages of the kind are held up. *jam* is the fraction
-    of the time that is spent in jams.
+    Paxos down, since it waits only for the quickest answers.
+
+    To slow Paxos down, there are *jams*: periods in which all messages of the kind are held up.
+    Each period lasts up to *detour_seconds_max*. The field *jam* is the fraction of the time that
+    is spent in jams.
     """
 
     loss: float

@@ -3,7 +3,8 @@ The plan of a random simulation run: every input of the run, and a command line 
 
 A *strategy* is a mixin that adds one feature to the servers' protocol. The *master* is the elected
 leader. The *machine* is the replicated state machine, whose commands change with its *version*. A
-*focus* aims a run's faults at one part of the protocol.
+*focus* aims a run's faults at one part of the protocol. An *operator* is a simulated administrator,
+who carries out one procedure, or *step*, at a time.
 """
 
 import re
@@ -134,7 +135,7 @@ class RunPlan:
     kept_requests: tuple[int, ...] | None = None
     """The numbers of the requests to keep; None keeps all."""
     switched_off: tuple[str, ...] = ()
-    """The parts of the fault plan that are disabled; see PARTS."""
+    """The names of the kinds of fault that are disabled, such as "loss". PARTS lists the names."""
     settings: Settings = field(default_factory=Settings)
     chances: FaultPlan | None = None
     """Fault probabilities to use instead of those drawn for the fault level."""
@@ -143,8 +144,8 @@ class RunPlan:
     """
     The seed from which the run's unusual conditions, such as tight limits, are drawn.
 
-    If it is None, the run has no unusual conditions, unless the field ``focus`` is set. See
-    ``nemesis.swarm``.
+    If this field and the field ``focus`` are both None, the run has no unusual conditions. The
+    module ``nemesis.swarm`` describes the conditions.
     """
     spares: int = 0
     """The number of extra servers, which an operator adds and removes at random."""
@@ -211,7 +212,7 @@ class RunPlan:
 
     @property
     def machine(self) -> StateMachine:
-        """The state machine. Raises UnknownMachineError."""
+        """The state machine that ``state`` names. Raises UnknownMachineError if there is none."""
         return find_machine(self.state)
 
     @property
@@ -293,8 +294,8 @@ class RunPlan:
         plan = self.chances or draw_fault_plan(self.seed, self.faults)
         if self.focus is not None and self.faults in HARD_LEVELS and self.chances is None:
             # This run aims its faults at one part of the protocol. The ordinary random faults last
-            # for seconds, and would keep that part from running at all. So drop them, unless the
-            # run makes them shorter (tempo > 1).
+            # for seconds, and would keep that part from running at all. So keep the ordinary faults
+            # only if the run makes them shorter (tempo > 1).
             chances = plan.chances if FOCUSES[self.focus].tempo > 1 else {}
             plan = replace(plan, network=CALM, chances=chances)
         swarm = self.swarm
@@ -464,7 +465,11 @@ def render_numbers(numbers: Sequence[int]) -> str:
 
 
 def parse_numbers(text: str) -> tuple[int, ...]:
-    """Read what :func:`render_numbers` wrote. Raises PlanError."""
+    """
+    Return the numbers that *text* lists, in a form such as ``1-3,7`` or ``none``.
+
+    :func:`render_numbers` writes that form. Raises PlanError if *text* is invalid.
+    """
     if text == "none":
         return ()
     numbers: list[int] = []

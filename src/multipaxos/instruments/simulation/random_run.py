@@ -8,7 +8,8 @@ must be linearizable (I11).
 
 The *chain* is the cluster's replicated log, and a *link* is one numbered entry of it. The *master*
 is the elected leader. The *nemesis* injects the faults. A *swarm configuration* gives a run unusual
-conditions, such as *listeners*: extra clients that read at every server right after each write.
+conditions, such as *listeners*: extra clients that read at every server right after each write. An
+*operator* is a simulated administrator.
 """
 
 from collections import Counter
@@ -110,7 +111,7 @@ class RunResult:
     happened: Mapping[FaultKind, int]
     """The faults that took effect, by kind."""
     steps_taken: Mapping[StepKind, int] = field(default_factory=dict)
-    """The operator's steps, by kind."""
+    """How many procedures of each kind the simulated administrator has begun."""
     links: int
     requests: int
     """The total number of requests, whether answered, refused, or left with an unknown outcome."""
@@ -152,7 +153,9 @@ class RandomRun:
     """
     One run of a simulated cluster with clients and faults, fully determined by *plan*.
 
-    *replica_class* and *driver_class* replace the default classes, so that a test can plant bugs.
+    *replica_class* is the class that implements a server's protocol. *driver_class* is the class
+    that saves, sends and sets timers for the protocol. A test can pass its own, to plant bugs.
+
     *disks* is a function that creates a server's disk. The objects in *observers* see every event.
 
     If *audited* is false, the servers' internal state is not checked. A wrong state then fails the
@@ -266,10 +269,11 @@ class RandomRun:
         Raises InvariantViolation if an invariant is broken. A failed assertion in the protocol code
         is raised as an InvariantViolation too, if its message names an invariant.
 
-        One kind of violation is excused, because Paxos assumes that no vote is forgotten. If a
-        server's disk was rolled back unnoticed, the server has forgotten its votes on some log
-        entries. A violation at one of those entries ends the run, but is not raised. It is reported
-        in the result's ``harm`` field.
+        Paxos assumes that no vote is forgotten. If a server's disk was rolled back unnoticed, the
+        server has forgotten its votes on some log entries, so the assumption does not hold there.
+
+        A violation at one of those entries is therefore not raised. It ends the run, and is
+        reported in the result's ``harm`` field.
         """
         try:
             with collecting_seldom(), not_contained():
@@ -394,8 +398,11 @@ class RandomRun:
         """
         Tell whether a client should wait for the server *uid* instead of retrying elsewhere.
 
-        It should only if three things are true. This run's clients are set to stay with a working
-        server (``swarm.are_loyal``), *uid* is a member, and *uid* is not permanently unavailable.
+        The client should wait only if all of these are true:
+
+        - This run's clients are set to stay with a working server (``swarm.are_loyal``).
+        - *uid* is a member.
+        - *uid* is not permanently unavailable.
         """
         if not self.swarm.are_loyal or uid in self.nemesis.gone:
             return False
@@ -527,7 +534,7 @@ class RandomRun:
 
     def _is_stranded(self, replica: BaseReplicatedValue) -> bool:
         """
-        Tell whether *replica* is a non-voter that may have no way to learn of new log entries.
+        Tell whether the server *replica* is a non-voter that may never learn of new log entries.
 
         A non-voter is in that position in any of these cases:
 

@@ -33,7 +33,7 @@ class Scenario:
     golden: str
 
     def run(self) -> str:
-        """Play the script, and return its trace as text. Errors from :meth:`play` propagate."""
+        """Play the script; return its trace as text. Raises ScenarioError or InvariantViolation."""
         return "\n".join(self.play().lines) + "\n"
 
     def play(self) -> Stage:
@@ -57,8 +57,8 @@ def command_of(line: str) -> str:
     """
     Return the command on a *line* of a script; an empty text if it has none.
 
-    What follows a ``#`` at the beginning, or after a space, is a comment. The exception is a
-    message number, such as ``#12``.
+    A word that starts with ``#`` begins a comment, which lasts to the end of the line. A message
+    number, such as ``#12``, does not begin a comment.
     """
     words = line.split(" ")
     for place, word in enumerate(words):

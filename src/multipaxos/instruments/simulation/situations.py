@@ -3,7 +3,8 @@ Rare situations: they are legal, few runs reach them, and many bugs show only th
 
 They are detected from messages and events, with no particular bug in mind. Their counts show what a
 campaign of many runs has tested, and where it should look next. The *chain* is the cluster's
-replicated log, and a *link* is one numbered entry of it.
+replicated log, and a *link* is one numbered entry of it. A *snapshot* is a copy of the replicated
+state, which a lagging server fetches from another server, possibly in several *parts*.
 """
 
 from dataclasses import dataclass
@@ -91,7 +92,7 @@ class Witness:
         """Each set of servers that has tried to create a new chain."""
 
     def saved(self, outbox: Outbox) -> None:
-        """Remember a server that has messages to send after this save, in case it dies first."""
+        """Remember a server that has just saved, in case it dies before it sends its messages."""
         self._check_due_sender()
         if outbox.send:
             uid = outbox.send[0].sender

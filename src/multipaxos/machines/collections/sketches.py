@@ -51,10 +51,11 @@ _OPCODE = re.compile(rb"[\x40-\x7f].|.", re.DOTALL)
 EMPTY = _SPARSE.ljust(HEADER_BYTES, b"\0") + b"\x7f\xff"
 """The string of a HyperLogLog without elements."""
 
+# These tables translate between the base64 digits and the numbers 0 to 63.
+#
 # The dense encoding packs each register into six bits. Base64 also cuts bytes into groups of six
-# bits, and is quick, so it is used to unpack and pack the registers. It takes the highest bits
-# first, whereas Redis takes the lowest, so the bytes are reversed beforehand. These tables
-# translate between the base64 digits and the numbers 0 to 63.
+# bits, and is quick, so it is used to unpack and pack the registers. Base64 takes the highest bits
+# first, whereas Redis takes the lowest, so the bytes are reversed beforehand.
 _DIGITS = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
 _FROM_DIGITS = bytes.maketrans(_DIGITS, bytes(range(64)))
 _TO_DIGITS = bytes.maketrans(bytes(range(64)), _DIGITS)

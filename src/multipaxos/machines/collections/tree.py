@@ -83,10 +83,12 @@ class Tree:
     A change that alters the size of the stored data is written to the keyspace at once, so that the
     database's size limit can be checked after each command.
 
-    Two other kinds of write are deferred to the end of a method call, because one call may repeat
-    them many times: the record counts in inner nodes, and the tree's header (its *head*). If the
-    keyspace caches trees across a series of commands (``open_trees``), these writes are deferred
-    further, until :meth:`store` is called.
+    Two other kinds of write are deferred, because one method call may repeat them many times: the
+    record counts in inner nodes, and the tree's header (its *head*). They are written:
+
+    - normally, at the end of the method call;
+    - when :meth:`store` is called, if the keyspace caches trees across a series of commands
+      (``open_trees``).
     """
 
     __slots__ = ("_expiry", "_key", "_keys", "_recounted", "_stored_length", "_text", "head")

@@ -55,8 +55,8 @@ def _sorted(keys: Keyspace, groups: Iterable[list[str]]) -> Steps[tuple[str, ...
 
 def _of_kind(keys: Keyspace, kind: str, groups: Iterator[list[str]]) -> Iterator[list[str]]:
     if not keys.coding.heads:
-        # The cluster runs an old version of the state machine, which stores only strings. A search
-        # for any other type finds nothing, so it need not visit the keys.
+        # The cluster runs an old version of the commands, in which every value is a string. A
+        # search for any other type finds nothing, so it need not visit the keys.
         return groups if kind == STRING else iter(())
     return ([key for key in some if keys.kind(key) == kind] for some in groups)
 

@@ -96,7 +96,7 @@ def offset_in(word: str, unit: int = 1) -> int:
 def check_length(keys: Keyspace, length: int) -> None:
     """Raise FailedError unless a string may be padded to this *length*."""
     if length > keys.size_max:
-        # Up to version 7 of the state machine, the error names Redis' setting instead of ours.
+        # In versions 1 to 7 of the commands, the error names Redis' setting instead of ours.
         is_new = keys.coding.names_its_limits
         setting = "limits.value_bytes_max" if is_new else "proto-max-bulk-len"
         raise FailedError(f"ERR string exceeds maximum allowed size ({setting})")

@@ -1,5 +1,5 @@
 """
-The state machine's part of blocking pops such as BLPOP: it tries once, and never waits.
+The replicated part of blocking pops such as BLPOP: it tries once, and never waits.
 
 If there is nothing to pop, it returns None. The server that received the command then does the
 waiting, and :mod:`.waits` tells that server what to wait for. Inside a transaction or a script

@@ -135,9 +135,10 @@ def _release(keys: Keyspace, key: str, queue: str, own_ticket: str, text: str) -
 @COMMANDS.writes(f"LOCK {_KEYS} value milliseconds", is_light=True, waits=would_wait)
 def _lock(keys: Keyspace, key: str, queue: str, ticket: str, text: str, lease: Span) -> Result:
     """
-    Act like ACQUIRE, for a lock whose key still exists while the lock is free.
+    Take the lock if it is free and nobody waits for it, or else join its queue.
 
-    The value of a free lock is a record without an owner. The queue key gets no expiry.
+    This is the older form of ACQUIRE, for a lock whose key exists even while the lock is free. The
+    value of a free lock is a record without an owner. The queue key gets no expiry.
     """
     record = _text(keys, key)
     is_free = (record.isascii() or keys.coding.asks_unicode) and lock_records.is_free(record)
@@ -146,7 +147,11 @@ def _lock(keys: Keyspace, key: str, queue: str, ticket: str, text: str, lease: S
 
 @COMMANDS.writes(f"UNLOCK {_KEYS} value free", is_light=True, is_exempt=True, announces=rings)
 def _unlock(keys: Keyspace, key: str, queue: str, own_ticket: str, text: str, free: str) -> Result:
-    """Act like RELEASE, but set the lock's key to the value *free* instead of deleting it."""
+    """
+    Hand the lock straight to the first waiter if possible, or else set *key* to the value *free*.
+
+    This is the older form of RELEASE, which deletes the key of a free lock.
+    """
     if not keys.holds(key, text):
         return False
     if not _hand_over(keys, key, queue, own_ticket):

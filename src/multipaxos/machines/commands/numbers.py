@@ -21,8 +21,11 @@ _ZEROS = 7
 """
 The number of digits at which Redis switches to scientific notation for a score.
 
-It switches if the plain form would have at least this many decimal places, or more than this many
-trailing zeros. But it never switches if the exponent would be closer to 0 than :data:`_NEAR_ONE`.
+Redis switches if both of these conditions hold:
+
+- The plain form would have at least this many decimal places, or more than this many trailing
+  zeros.
+- The absolute value of the exponent would be at least :data:`_NEAR_ONE`.
 """
 _NEAR_ONE = 4
 """The smallest absolute value of the exponent when Redis writes a score in scientific notation."""

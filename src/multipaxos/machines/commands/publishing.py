@@ -24,7 +24,7 @@ SPUBLISH has its own set of channels, which PSUBSCRIBE does not match.
 """
 SWITCH, REPLICA = OF_SENTINEL = "+switch-master", "+slave"
 """
-The channels on which servers announce a new master, as Sentinel does.
+The channels on which servers announce a newly elected leader, as Sentinel announces a new master.
 
 ``+slave`` is included because the client node-redis listens only to that channel.
 """

@@ -38,7 +38,8 @@ def tells_idle_times(read: Command) -> bool:
     Tell whether *read* (a command or a batch) may report idle times of stream entries or consumers.
 
     Such a read must go through the replicated log, so that the time of the read is recorded for all
-    servers. Without that record, a new master might report a shorter idle time after a failover.
+    servers. Without that record, a newly elected leader might report a shorter idle time after a
+    failover.
     """
     may_tell = (
         not COMMANDS.keys().isdisjoint(names_in(read)) if read[0] == READS else read[0] in COMMANDS

@@ -65,13 +65,14 @@ class Declaration:
     """
     Whether the command is cheap: it neither copies a value nor visits all keys.
 
-    For a cheap command, the server skips two steps: the dry run that estimates the cost, and
+    For a cheap command, the server skips two things: the trial run that estimates the cost, and
     appending the maximum value size to the command.
 
-    In return, the command's function must follow two rules. It must do all its checks before it
-    writes, because its writes are not undone if it fails. And it must access a collection only
-    through a class such as ``List`` or ``Hash``, because the raw stored value may not yet include
-    the changes made by preceding cheap commands.
+    In return, the command's function must follow two rules:
+
+    - It must do all its checks before it writes, because its writes are not undone if it fails.
+    - It must access a collection only through a class such as ``List`` or ``Hash``. The raw stored
+      value may not yet include the changes made by preceding cheap commands.
     """
     returns_old: bool = False
     """
@@ -116,7 +117,7 @@ class Declaration:
     syntax: Syntax = field(init=False)
     form: CommandForm = field(init=False)
     walks: bool = field(init=False)
-    """Whether its function is a generator, which visits all keys in steps."""
+    """Whether its function is a generator that visits all keys, and can be paused on the way."""
     builds: bool = field(init=False)
     """Whether it may store a long value that is not one of its arguments, as APPEND does."""
     plain_words: int = field(init=False)

@@ -149,7 +149,7 @@ class Time(NamedTuple):
     may_overflow: bool = False
     """
     Whether to accept a Unix time that does not fit into 64 bits when converted to milliseconds. Old
-    versions of the state machine accepted such times.
+    versions of the commands accepted such times.
     """
 
     def span(self, word: str, name: str, now: int | None) -> Span:
@@ -389,10 +389,14 @@ class Syntax:
         """
         Return the arguments of *command*, converted; raise FailedError if it is invalid.
 
-        Each pair of brackets in the usage line gives one item, which is None if the option was left
-        out. An option without arguments gives its keyword, an option with one argument gives that
-        argument, and an option with several gives a tuple. The keys that ``numkeys`` counts form
-        one tuple too.
+        Each pair of brackets in the usage line gives one item of the result:
+
+        - None, if the option was left out;
+        - the option's keyword, if the option has no arguments;
+        - the option's argument, if it has one;
+        - a tuple of the option's arguments, if it has several.
+
+        The keys that ``numkeys`` counts are returned together as one tuple.
         """
         if len(command) == self.plain_words and len(command[1]) <= KEY_CHARACTERS_MAX:
             return command[1:]

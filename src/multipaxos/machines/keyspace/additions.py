@@ -6,6 +6,9 @@ size of values. It may also hold the *reserve*: the number of bytes by which the
 the storage quota. The second is a *tag* that names the command's database. Commands for database 0
 have no tag.
 
+The *state machine* is the code that applies commands to the stored data. Its behaviour has numbered
+versions, and a cluster may be running an older one.
+
 >>> split_additions(with_additions(("SET", "k", "v"), Additions(database=1, reserve=500)))
 (('SET', 'k', 'v'), Additions(database=1, bytes_max=16777216, reserve=500))
 """
@@ -46,7 +49,11 @@ def with_additions(command: Command, additions: Additions) -> Command:
 
 
 def split_additions(command: Command) -> tuple[Command, Additions]:
-    """Invert :func:`with_additions`."""
+    """
+    Split *command* into the original command and the settings that a server has appended to it.
+
+    This is the inverse of :func:`with_additions`.
+    """
     command, database = untagged(command)
     bare, bytes_max = without_limit(command)
     reserve = "" if bytes_max is None else command[-1].partition(_BEFORE_RESERVE)[2]

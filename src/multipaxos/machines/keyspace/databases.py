@@ -79,7 +79,12 @@ def stored_name(database: int, key: str) -> str:
 
 
 def split_name(name: str) -> tuple[int, str]:
-    """Invert :func:`stored_name`."""
+    """
+    Return the number of the database that *name* belongs to, and the key without its prefix.
+
+    A name without a database's prefix belongs to database 0. This is the inverse of
+    :func:`stored_name`.
+    """
     database = _NUMBERS.get(name[:TAG_LENGTH], 0)
     return (database, name[TAG_LENGTH:]) if database else (0, name)
 

@@ -23,7 +23,7 @@ class Draft(Meter):
     time: int
     """The time at which the commands run, in microseconds of the clock that all servers share."""
     coding: Coding
-    """How the running version of the machine stores bytes as text."""
+    """How the version of the commands that is in use stores bytes as text."""
     growth = 0
     """By how many bytes the state has grown so far; negative if it has shrunk."""
     peak = 0

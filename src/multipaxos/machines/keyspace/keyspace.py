@@ -6,6 +6,9 @@ base64 (:mod:`multipaxos.machines.texts`). For a collection, the text is its *he
 that refers to the *pages*, the tree nodes that hold the elements (:mod:`.pages`).
 
 *Work* is an estimate of the time that commands take, in units of about a nanosecond.
+
+The *state machine* is the code that applies commands to the stored data. Its behaviour has numbered
+versions, and a cluster may be running an older one.
 """
 
 from collections.abc import Callable, Iterable
@@ -65,8 +68,8 @@ Spared: TypeAlias = Callable[[int, Entries, Entries, Coding], Iterable[tuple[str
 """
 A function that returns the entries that survive a FLUSHDB.
 
-It gets the time, all entries, the few keys that may survive (such as held locks), and the
-:class:`Coding` of the machine's version.
+It gets the time, all entries, the few keys that may survive (such as held locks), and a
+:class:`Coding`, which says how the running version of the state machine stores bytes as text.
 """
 
 
@@ -221,7 +224,11 @@ class Keyspace(PageStore, KeySearch, Selection):
         self.written.append(TAGS[self.database] + key)
 
     def untouch(self) -> None:
-        """Undo the last :meth:`touch`, so that WATCH ignores a write that has changed nothing."""
+        """
+        Stop counting the key of the last :meth:`touch` as written, so that WATCH ignores it.
+
+        This is for a write that has changed nothing.
+        """
         self.written.pop()
 
     def ending(self, span: Span) -> Expiry:

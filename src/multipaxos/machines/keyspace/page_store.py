@@ -109,7 +109,7 @@ class PageStore(Draft):
         return keys
 
     def _put_new_pages(self, pages: dict[str, Page]) -> None:
-        """Store new *pages* like :meth:`put_page`, but in a third of the time."""
+        """Store new *pages* under their keys. This is three times as fast as :meth:`put_page`."""
         if self.journal is not None:
             self.journal += zip(pages, repeat(None))
         if self._entries is not self._changed:

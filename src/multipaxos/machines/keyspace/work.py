@@ -41,7 +41,8 @@ MANY_WORDS = 1000
 """
 The number of words (name and arguments) above which a command is allowed extra work.
 
-A command with more words may spend an extra WORD_WORK per word, unless it copies a stored value.
+A command with more words may spend an extra WORD_WORK per word. A command that copies a stored
+value does not get this allowance.
 """
 WORD_WORK = 40_000
 """

@@ -12,6 +12,9 @@ machines use it for binary values. A key is packed only if its own bytes begin w
 Code that only stores, sends or compares texts can ignore both forms. Code that examines a key must
 convert it first: with :func:`as_escaped` to cut or join it, or with :func:`spelled` to match or
 sort it.
+
+The *state machine* is the code that applies commands to the stored data. Its behaviour has numbered
+versions, and a cluster may be running an older one.
 """
 
 from collections.abc import Callable
@@ -70,7 +73,9 @@ def value_of(data: bytes) -> str:
 
 def ascii_of(data: bytes) -> str:
     """
-    Convert *data* like :func:`value_of`, but pack it unless it is ASCII.
+    Convert the value *data* to text: decode it if it is ASCII, or else pack it in base64.
+
+    Data that contains a zero byte is always packed, as in :func:`value_of`.
 
     Packing is quicker than decoding UTF-8, and its result takes only one byte of memory for each
     character.
@@ -135,7 +140,11 @@ def as_escaped(text: str) -> str:
 
 
 def from_escaped(escaped: str) -> str:
-    """Undo :func:`as_escaped`: convert a text to base64 if it begins with :data:`PACKED`."""
+    """
+    Return the text *escaped*, converted to base64 if it begins with :data:`PACKED`.
+
+    This is the inverse of :func:`as_escaped`.
+    """
     return packed(escapes.bytes_of(escaped)) if escaped.startswith(PACKED) else escaped
 
 
@@ -169,9 +178,10 @@ def text_from(given: str) -> str:
 
 def as_given(value: Any) -> Any:
     """
-    Undo :func:`text_from` for each string in *value*.
+    Convert each text in *value* to an ordinary Python string.
 
-    In the resulting strings, a byte that is not valid UTF-8 is a lone surrogate (PEP 383).
+    In the resulting strings, a byte that is not valid UTF-8 is a lone surrogate (PEP 383). This is
+    the inverse of :func:`text_from`.
     """
     return each_text(_given, value)
 

@@ -1,4 +1,9 @@
-"""How large commands and results are in a message, and the limits on both."""
+"""
+How large commands and results are in a message, and the limits on both.
+
+The *state machine* is the code that applies commands to the stored data. Its behaviour has numbered
+versions, and a cluster may be running an older one.
+"""
 
 from multipaxos.machines.pieces import pieces_of
 from multipaxos.machines.state_machine import Failure, Result
@@ -82,11 +87,11 @@ def bytes_in_message(text: str) -> int:
 
 def compact_value_of(data: bytes) -> str:
     """
-    Convert *data* like ``value_of``, but use base64 if JSON's escapes would make it too long.
+    Convert the value *data* to text, in base64 if it is binary or would be too long as JSON.
 
-    The two functions differ only for texts that take more than UNPACKED_BYTES_MAX as JSON. No
-    earlier release could store a text that long. So old and new releases never store the same bytes
-    in different forms.
+    The result differs from that of ``value_of`` only for texts that take more than
+    UNPACKED_BYTES_MAX as JSON. No earlier release could store a text that long. So old and new
+    releases never store the same bytes in different forms.
     """
     value = value_of(data)
     if ESCAPE_BYTES_MAX * len(value) < UNPACKED_BYTES_MAX or is_packed(value):

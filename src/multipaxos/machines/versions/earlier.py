@@ -58,7 +58,7 @@ from multipaxos.machines.texts.sizes import COMMAND_BYTES_MAX, LIMIT
 
 
 class Version(NamedTuple):
-    """One version of the built-in machines."""
+    """One version of the built-in state machines."""
 
     commands: Table
     """The declarations of its commands, by name."""
@@ -241,8 +241,8 @@ def exceeds_by_padding(command: Command, free_bytes: float) -> bool:
     """
     Tell whether old versions refused the pipeline *command* without running it.
 
-    They estimated the bytes that its SETRANGE and INCRBYFLOAT commands might add, and compared that
-    with *free_bytes*.
+    They estimated how many bytes its SETRANGE and INCRBYFLOAT commands might add. They refused the
+    pipeline if that estimate exceeded both *free_bytes* and COMMAND_BYTES_MAX.
     """
     names = pipelines.names_in(command)
     may_pad, padding = "SETRANGE" in names or "INCRBYFLOAT" in names, 0

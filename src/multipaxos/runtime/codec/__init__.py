@@ -28,9 +28,10 @@ The module ``wire`` defines the fields of links and envelopes, with their charac
 The module ``derived`` takes each message's other fields from its dataclass.
 
 Encoding and decoding round-trip exactly. Decoding raises :class:`MalformedDatagramError` for any
-invalid input, and encoding raises it for anything that decoding would refuse. All storage formats
-use the same encoding for durable state, which has two parts: the *snapshot* is the replicated data,
-and the *votes* are the server's own Paxos state.
+invalid input, and encoding raises it for anything that decoding would refuse.
+
+All storage formats use the same encoding for durable state. That state has two parts: the
+*snapshot* is the replicated data, and the *votes* are the server's own Paxos state.
 """
 
 import msgspec
@@ -90,7 +91,7 @@ def encode_snapshot(snapshot: Snapshot) -> bytes:
 
 
 def decode_snapshot(text: bytes) -> Snapshot:
-    """Return the snapshot that :func:`encode_snapshot` wrote."""
+    """Decode a snapshot from the JSON *text* that :func:`encode_snapshot` wrote."""
     return parts.snapshot_from_wire(decode(text, _snapshots))
 
 
@@ -100,7 +101,11 @@ def encode_votes(state: DurableState) -> bytes:
 
 
 def decode_votes(text: bytes, snapshot: Snapshot) -> DurableState:
-    """Decode the output of :func:`encode_votes`, and add *snapshot* to make a complete state."""
+    """
+    Decode the server's own Paxos state from *text*, and add *snapshot* to make a complete state.
+
+    *text* is the JSON that :func:`encode_votes` wrote.
+    """
     return parts.state_from_wire(decode(text, _votes), snapshot)
 
 
@@ -113,7 +118,7 @@ def encode_state(state: DurableState) -> bytes:
 
 
 def decode_state(text: bytes) -> DurableState:
-    """Return the state that :func:`encode_state` wrote."""
+    """Decode a whole durable state from the JSON *text* that :func:`encode_state` wrote."""
     whole = decode(text, _states)
     return parts.state_from_wire(whole.votes, parts.snapshot_from_wire(whole.snapshot))
 

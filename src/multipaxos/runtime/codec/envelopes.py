@@ -81,7 +81,9 @@ class Encoder:
 
     def encode(self, envelope: Envelope, *, at_once: bool = False) -> bytes:
         """
-        Return *envelope* as JSON. Raises the same exceptions as :func:`as_json`.
+        Return *envelope* as JSON; raise MalformedDatagramError if it cannot be encoded.
+
+        If *at_once* is true, a message that is slow to encode raises TakesLongError instead.
 
         This method validates only log entries and user-defined messages. The receiver validates
         everything else, and the transports enforce the size limits.
@@ -161,9 +163,10 @@ def _as_sent(message: Any) -> Any:
 
 def _as_meant(message: Any) -> Any:
     """
-    Return a received *message* with the rearrangement of :func:`_as_sent` undone.
+    Convert a received *message* from the first release's layout to the one that the code uses.
 
-    A Promise is never rearranged, so it is only checked for fields that contradict each other.
+    This undoes :func:`_as_sent`. A Promise has the same layout in both, so it is only checked for
+    fields that contradict each other.
     """
     match message:
         case derived.Answered():
@@ -180,10 +183,11 @@ def _as_meant(message: Any) -> Any:
 
 
 # Servers tell each other their release number in the question WhereAreYou and its answer IAmAt. The
-# number cannot have a field of its own, because the first release refuses unknown fields. But both
-# messages carry the asker's random id ("birth"), so the number is appended to that id. A question
-# has "id:number", and an answer has "id::number". The separators differ because a server of the
-# first release copies "id:number" unchanged into its answer, and the asker must not mistake that
+# number cannot have a field of its own, because the first release refuses unknown fields. So it is
+# appended to the asker's random id ("birth"), which both messages carry.
+#
+# A question has "id:number", and an answer has "id::number". The separators differ because a server
+# of the first release copies "id:number" unchanged into its answer. The asker must not mistake that
 # number for the answering server's release.
 
 

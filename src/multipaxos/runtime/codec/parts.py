@@ -4,10 +4,13 @@ Converts links (entries of the replicated log) and durable state to JSON and bac
 The durable state has two parts: the *snapshot* is the replicated data, and the *votes* are the
 server's own Paxos state. An *update* is a client's request inside a link.
 
-This module also checks the constraints that involve several fields. No founding server or client
-session may be listed twice. An accepted Paxos proposal must have a value, and must not be higher
-than the promised proposal. These checks run before a dataclass is built, because the dataclasses
-assert some of the same constraints, and external input must never fail an assertion.
+This module also checks the constraints that involve several fields:
+
+- None of the servers that began the cluster may be listed twice, nor may any client session.
+- An accepted Paxos proposal must have a value, and must not be higher than the promised proposal.
+
+These checks run before a dataclass is built. The dataclasses assert some of the same constraints,
+and external input must never fail an assertion.
 """
 
 from collections import Counter, OrderedDict
@@ -62,7 +65,7 @@ A server saves each link and also sends it to several peers. The cache lets it e
 once for all of these uses.
 """
 CACHED_LINKS_MAX = 64
-"""The maximum number of cached links. It covers all links that a master may propose at once."""
+"""The maximum number of cached links: enough for all that a leader may propose at once."""
 _CACHE_BYTES = LINKS_MAX * 2**20
 _SHORT_BYTES = _CACHE_BYTES // CACHED_LINKS_MAX
 

@@ -183,10 +183,13 @@ def _decode_pieces(text: memoryview) -> Iterator[tuple[str, ...]]:
     """
     Yield the strings of the JSON list *text* in batches.
 
-    The text is cut where the three characters ``","`` appear. They usually separate two strings,
-    but they may also be the end of a string whose last character is a comma. In that case the piece
-    does not parse, so the cut is moved to the next comma. If that piece does not parse either, the
-    rest of the text is decoded in one go.
+    The text is cut where the three characters ``","`` appear, because they usually separate two
+    strings. They may also be the end of a string whose last character is a comma, and then the text
+    before the cut does not parse. So these ways are tried in order:
+
+    1. Cut at the comma within the three characters.
+    2. Cut at the comma that follows them.
+    3. Decode the rest of the text in one go.
     """
     opening = b""
     while cut := _BETWEEN_WORDS.search(text, PIECE_CHARACTERS):

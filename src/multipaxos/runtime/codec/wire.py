@@ -3,7 +3,8 @@ The wire format, field by field: the structures of links, states and envelopes.
 
 The *chain* is the replicated log, and a *link* is one of its entries. A *founder* is one of the
 servers that began a chain. A server's *birth* is a random id that changes if the server loses its
-state. The *charter* is the replicated record of the cluster's members and rules.
+state. The *charter* is the replicated record of the cluster's members and rules. The *master* is
+the cluster's elected leader. A *snapshot* is the replicated data at one point in the log.
 
 These structures mirror the JSON in a packet capture; the protocol's dataclasses document what the
 fields mean, and use the same attribute names. Every name has a character set and a length limit,
@@ -31,7 +32,9 @@ Cluster: TypeAlias = Annotated[str, Meta(pattern=CLUSTER_PATTERN)]
 Client: TypeAlias = Annotated[str, Meta(pattern=CLIENT_PATTERN)]
 Name: TypeAlias = Annotated[str, Meta(pattern=NAME_PATTERN)]
 """
-A short name: a chain's id, a kind of state machine, a birth, or the id of a bid to become master.
+A short name, such as the id of a replicated log or the kind of a state machine.
+
+A server's birth has this type too, and so has the id of a server's attempt to become master.
 """
 ChainId: TypeAlias = Annotated[str, Meta(pattern=rf"\A[A-Za-z0-9_.:-]{{0,{NAME_LENGTH_MAX}}}\Z")]
 Address: TypeAlias = Annotated[str, Meta(max_length=ADDRESS_LENGTH_MAX)]

@@ -38,7 +38,7 @@ WITHOUT_TLS = (
 
 
 class HttpPort(BoundedConnections):
-    """Serves GET and HEAD."""
+    """Serves the monitoring pages. Only the HTTP methods GET and HEAD are allowed."""
 
     def __init__(self, subject: Readings, *, reactor: Any) -> None:
         """Serve the metrics, health and readiness that *subject* provides."""

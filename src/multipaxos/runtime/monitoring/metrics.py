@@ -131,7 +131,7 @@ class Metrics(Collector):
         """Return the metrics and their content type. The header *accept* selects the format."""
         return render(self.registry, accept)
 
-    # -- the driver --------------------------------------------------------------------------------
+    # -- what the protocol reports -----------------------------------------------------------------
 
     def sent(self, envelope: Envelope) -> None:
         """Count a message that was sent to another server."""

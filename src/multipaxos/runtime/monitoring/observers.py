@@ -8,9 +8,10 @@ Listener = Callable[..., None]
 
 class Observers:
     """
-    Forwards the events of a driver to *observers*, in order.
+    Forwards each of the protocol's events to all *observers*, in order.
 
-    Each may implement any subset of the methods of :class:`~multipaxos.runtime.driver.Observer`.
+    Each observer may implement any subset of the methods of
+    :class:`~multipaxos.runtime.driver.Observer`.
     """
 
     def __init__(self, *observers: object) -> None:

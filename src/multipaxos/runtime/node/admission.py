@@ -5,16 +5,22 @@ The cost of each request is estimated once, when it arrives. There are three kin
 
 - A *cheap* request is handed over at once.
 - A *costly* request may have to wait in a queue, because the costly requests under way share a
-  budget of *work* (estimated processor time). This server usually answers a costly read from its
-  own state. But if this server is the master, or there is no master, a costly read whose cost is
-  fully known goes to the protocol.
+  budget of *work* (estimated processor time).
 - A read of all keys, such as KEYS, bypasses the queue, because it runs in short time slices.
+
+Where a costly read is answered depends on this server's role. The *master* is the cluster's elected
+leader, and a *follower* is a server that has another server as its master.
+
+- A follower usually answers the read from its own state.
+- Any other server hands the read to the protocol if the read's cost is fully known. Otherwise it
+  usually answers from its own state too.
 
 A write is refused if it would make the state too large for the server's memory. The *reserve* is
 extra space beyond that limit and beyond the cluster's quota. Some writes may use a fraction of the
-reserve, which is called their *share*; see :mod:`.reserve`. A *dry run* measures a request by
-applying it and discarding the result. :mod:`multipaxos.thresholds` has the figures and their
-reasons.
+reserve, which is called their *share*; see :mod:`.reserve`.
+
+A *dry run* (or trial run) measures a request by applying it and discarding the result.
+:mod:`multipaxos.thresholds` has the figures that this module uses, and their reasons.
 """
 
 from collections.abc import Callable, Sequence

@@ -35,12 +35,13 @@ The limit keeps this server from amplifying stray traffic.
 
 class Announcer:
     """
-    Sends the bulletins of *replica* to servers that are no longer members.
+    Sends bulletins to servers that are no longer members of this server's cluster.
 
-    Usually a bulletin is sent in reply to a message that was refused. But a restore or a recovery
-    starts a new cluster, and the old servers may know none of its addresses, so no message from
-    them arrives. The new cluster therefore also sends bulletins, unasked, to the former servers
-    that the operator has listed.
+    Usually a bulletin is sent in reply to a message that was refused.
+
+    That is not enough after a restore or a recovery, which starts a new cluster. The old servers
+    may know none of the new addresses, so no message from them arrives. The new cluster therefore
+    also sends bulletins, unasked, to the former servers that the operator has listed.
     """
 
     def __init__(

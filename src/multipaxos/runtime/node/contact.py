@@ -5,12 +5,14 @@ A server that is not healthy is called *cut off*. All code that reports health o
 :class:`Contact`. The *chain* is the replicated log, and a *link* is one of its entries.
 
 Hearing from a peer does not prove contact, because a route may be cut in one direction only.
-Silence does not disprove it, because an idle cluster is silent too. So a server keeps probing its
-peers with ``WhereAreYou``, which every release understands, and counts only their answers
-(``IAmAt``). An answer's age is counted from when its probe was sent, so a replayed answer proves
-nothing new.
+Silence does not disprove it, because an idle cluster is silent too.
 
-A *poll* is the periodic check in which the probes are sent.
+So a server keeps probing its peers with ``WhereAreYou``, which every release understands, and
+counts only their answers (``IAmAt``). An answer's age is counted from when its probe was sent, so a
+replayed answer proves nothing new.
+
+A *poll* is the periodic check in which the probes are sent. The *master* is the cluster's elected
+leader. The *replica* is the object that runs the Paxos protocol for this server.
 """
 
 from collections import Counter, deque
@@ -132,7 +134,7 @@ class Contact:
         """
         Decide anew whether this server is cut off, and probe the peers that are due.
 
-        The node calls this every *retransmit_seconds*.
+        The server calls this every *retransmit_seconds*.
         """
         replica = self._replica
         self._polled_at.append(self._seconds())

@@ -5,6 +5,8 @@ Most commands cost the same whatever the state is, so their names are enough. Fo
 server does a dry run: it applies the request to its own immutable state, and discards the outcome.
 An estimate decides only when a request is proposed, and whether it is proposed at all, so the
 servers' estimates need not agree.
+
+The *master* is the cluster's elected leader. The other servers are its *followers*.
 """
 
 from collections import Counter
@@ -180,9 +182,9 @@ def _element_characters(state: State, commands: Iterable[Command]) -> int:
     for (key, database), count in counts.items():
         text = text_at(0, entries_of(state, database).get(key))
         # Skip collections whose elements cannot be long. *text* is the collection's header, which
-        # is stored under its key. A small collection keeps its elements inside the header, so a
-        # short header means short elements. But if the header ends with a space, the elements are
-        # stored separately and may be long.
+        # is stored under its key. The elements may be long in two cases:
+        # - The header is long. A small collection keeps its elements inside the header.
+        # - The header ends with a space, which means that the elements are stored separately.
         is_large = text and (SENDING_WORK * len(text) > FREE_WORK or text[-1] == " ")
         if text and is_large and text.startswith(HEAD):
             head = Head.parse(text)

@@ -28,7 +28,9 @@ class InternalErrors:
         """Log for the server *uid*, or for a proxy if that is None. *seconds* tells the time."""
         self.count = 0
         """
-        The number of internal errors. A request that is first tried in a dry run may count twice.
+        The number of internal errors so far.
+
+        A request may count twice if the server first tries it out to estimate its cost.
         """
         self._uid, self._seconds = uid, seconds
         self._newest_at = -inf

@@ -228,7 +228,7 @@ class Logins:
     # -- slow hashes -------------------------------------------------------------------------------
 
     def _hash_next(self) -> None:
-        """Judge the waiting attempts in turn, until one needs a hash."""
+        """Accept or reject the waiting attempts in turn, until one needs its password hashed."""
         while self._waiting and not self._is_hashing:
             first = next(iter(self._waiting))
             queue = self._waiting.pop(first)

@@ -3,6 +3,10 @@ One server of the cluster: connects the consensus protocol to the disk, the peer
 
 The *chain* is the replicated log, and a *link* is one of its entries. A server is *cut off* if no
 majority answers it, or if it stays behind; see :mod:`.contact`.
+
+A *node* is a server without the sockets for its clients. The *master* is the cluster's elected
+leader. The *driver* is the object that performs the protocol's effects: it saves, sends and sets
+timers.
 """
 
 import json
@@ -592,9 +596,11 @@ class Node:
         """
         Record what *envelope* reveals about its sender.
 
-        That is the sender's position in the replicated log and, for some messages, its clock
-        reading or software release. This method is called for a peer's first message, for each
-        probe (``WhereAreYou``), and for each answer to a probe (``IAmAt``).
+        That is the sender's position in the replicated log. Some messages also reveal the sender's
+        clock reading or software release.
+
+        This method is called for a peer's first message, for each probe (``WhereAreYou``), and for
+        each answer to a probe (``IAmAt``).
         """
         sender, message = envelope.sender, envelope.message
         self.first_heard_at.setdefault(sender, (envelope.chain_id, envelope.instance))

@@ -2,7 +2,9 @@
 The operator's log: what happened to a server and its cluster, but never a key, value or secret.
 
 It goes to the logger ``multipaxos``. A stand-alone server prints it; a program that embeds a server
-decides for itself. The *chain* is the replicated log, and a *link* is one of its entries.
+decides for itself. The *chain* is the replicated log, and a *link* is one of its entries. The
+*master* is the cluster's elected leader. The *replica* is the object that runs the Paxos protocol
+for this server.
 """
 
 import logging
@@ -65,7 +67,11 @@ class OperatorLog:
         self._log(logging.INFO, event, text, fields)
 
     def alert(self, event: str, text: str, **fields: object) -> None:
-        """Like :meth:`note`, for something that may need attention."""
+        """
+        Log *text* as a warning, because it may need the operator's attention.
+
+        The text is prefixed with the server's name. JSON logs also get *event* and *fields*.
+        """
         self._log(logging.WARNING, event, text, fields)
 
     def started(self, *, has_crashed: bool = False) -> None:

@@ -1,7 +1,9 @@
 """
 Passes the requests of a server's clients to the replication protocol, and their outcomes back.
 
-A *link* is an entry of the replicated log.
+A *link* is an entry of the replicated log. The *master* is the cluster's elected leader. The
+*replica* is the object that runs the Paxos protocol for this server. The *driver* is the object
+that performs the protocol's effects: it saves, sends and sets timers.
 """
 
 from collections.abc import Callable
@@ -49,7 +51,7 @@ class Requests:
 
     driver: Driver
     """
-    The object that runs the protocol. This attribute must be set before the first request arrives.
+    The server's driver. This attribute must be set before the first request arrives.
 
     The driver cannot be passed to the constructor: it is created after this object, because it
     needs this object's :meth:`answer` method.

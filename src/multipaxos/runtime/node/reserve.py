@@ -6,10 +6,12 @@ taken, and stores a result. If producers could fill all space, workers could not
 producers must be stopped earlier.
 
 A request does not say whether a producer or a worker has sent it. The server that receives it
-guesses that from a dry run, and decides which fraction of the reserve the request may use: its
-*share*. The server writes the share into the request, and the state machine only compares sizes.
-The guess can therefore change with any release, for example to recognize another library.
-docs/quota.md has the rule for users.
+guesses that from a *dry run*: it applies the request and discards the result. It then decides which
+fraction of the reserve the request may use. That fraction is the request's *share*.
+
+The server writes the share into the request, and the state machine only compares sizes. The guess
+can therefore change with any release, for example to recognize another library. docs/quota.md has
+the rule for users.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,8 @@
 """
 The reports that a server gives about itself: its status, members, readiness and history.
 
-The *chain* is the replicated log, and a *link* is one of its entries.
+The *chain* is the replicated log, and a *link* is one of its entries. The *replica* is the object
+that runs the Paxos protocol for this server.
 """
 
 import json
@@ -57,9 +58,12 @@ def addresses(
     """
     Return each server's addresses.
 
-    They come from *config*, or from *charter*, the replicated record of the cluster's members. For
-    a server that is listed in both, the charter wins only if its peer address is the one in use.
-    ``peer_in_use(uid)`` returns the address to which messages for that server are actually sent.
+    The addresses come from *config*, or from *charter*, the replicated record of the cluster's
+    members.
+
+    If both list a server, the addresses in *charter* are chosen only if its peer address is the one
+    in use. ``peer_in_use(uid)`` returns the address to which messages for that server are actually
+    sent.
     """
     found = {uid: Addresses(peer=at.peer, client=at.client) for uid, at in config.servers.items()}
     for member in () if charter is None else charter.members:

@@ -75,7 +75,7 @@ class JsonLines(io.TextIOBase):
         level: str | None = None,
         fields: Mapping[str, object] | None = None,
     ) -> None:
-        """Write one log line; see :func:`line_of_json`."""
+        """Write one JSON log line with the kind of *event*, its *text* and any extra *fields*."""
         self._stream.write(
             line_of_json(self._server, level or self._level, event, text, fields or {})
         )

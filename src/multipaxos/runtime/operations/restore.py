@@ -33,7 +33,12 @@ def beginning_path(directory: Path, uid: str) -> Path:
 
 
 def read_beginning(path: Path, machine: StateMachine, *, is_held: bool = False) -> Backup | None:
-    """Read the backup at *path* with :func:`beginning_of`; return None if there is no such file."""
+    """
+    Read the backup at *path*, and return the initial state of a new replicated log.
+
+    Return None if there is no such file. *machine* and *is_held* determine which version of the
+    state machine the state gets; see :func:`beginning_of`.
+    """
     if not os.path.lexists(path):
         return None
     try:
@@ -51,9 +56,12 @@ def beginning_of(
     """
     Read the backup from *reader*, and return the initial state of a new replicated log.
 
-    Normally, the state is upgraded to the newest version of the state machine *machine*. If
-    *is_held* is true, the state keeps the version that it has in the backup. *is_held* is ignored
-    unless the state machine is a built-in one and the backup has version 3 or later.
+    The state is upgraded to the newest version of the state machine *machine*. It keeps the version
+    that it has in the backup only if all of these are true:
+
+    - *is_held* is true.
+    - The state machine is a built-in one.
+    - The backup has version 3 or later.
 
     Raises BackupError if the backup cannot be used.
     """

@@ -40,9 +40,12 @@ class ServiceManager:
 
     The manager restarts a server that stops sending heartbeats. That should happen if the event
     loop hangs. It must not happen if the disk is merely slow, because the server would then have to
-    reload its whole state from that disk. So a separate thread sends the heartbeats. It sends one
-    if the event loop has run since the previous heartbeat, or if the server is waiting for its
-    disk.
+    reload its whole state from that disk.
+
+    So a separate thread sends the heartbeats. It sends one in either of two cases:
+
+    - The event loop has run since the previous heartbeat.
+    - The server is waiting for its disk.
     """
 
     def __init__(

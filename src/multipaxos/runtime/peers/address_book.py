@@ -34,9 +34,12 @@ class AddressBook:
     and has edited the configuration. Messages go to both addresses until a message from that server
     arrives. From then on, they go to the address from which its latest message came.
 
-    There are two exceptions. If a server was added to the cluster and does not vote yet, only its
-    address in the log is used. And once a server has sent a message from its address in the log, a
-    sender that has the same name but no stored state is refused at the configured address.
+    There are two exceptions:
+
+    - If a server was added to the cluster and does not vote yet, only its address in the log is
+      used.
+    - Suppose that a server has sent a message from its address in the log. If a sender with the
+      same name and no stored state then appears at the configured address, it is refused.
 
     Both the log and the configuration can be out of date, because the membership may have changed
     while this server was down, or this server may have lost its disk. So a message from an unknown
@@ -166,9 +169,11 @@ class AddressBook:
 
         If so, remember the sender's address.
 
-        A sender that has no replicated log never qualifies. Any other sender qualifies if this
-        server has no log, or knows no address for the sender's name. Otherwise the sender qualifies
-        only if it has the same log as this server, and is further ahead in it.
+        The sender must have a replicated log, and one of these must be true:
+
+        - This server has no log.
+        - This server knows no address for the sender's name.
+        - The sender has the same log as this server, and is further ahead in it.
 
         *port* is None for most messages over TCP. Such a message is accepted only if the port is
         known from an earlier message of the same sender and host.

@@ -2,10 +2,11 @@
 Detects that a firewall blocks TCP connections to a peer, although it lets UDP datagrams through.
 
 Short messages such as heartbeats would reach that peer, but long ones never would. Every server
-would look healthy while writes wait for ever. To make the fault visible, all messages for such a
-peer are sent by TCP until a connection succeeds. So the peer gets no messages at all while the
-firewall blocks TCP. That looks like any other network failure, which the servers report and work
-around if they can.
+would look healthy while writes wait for ever.
+
+To make the fault visible, all messages for such a peer are sent by TCP until a connection succeeds.
+So the peer gets no messages at all while the firewall blocks TCP. That looks like any other network
+failure, which the servers report and work around if they can.
 """
 
 from collections.abc import Callable, Mapping

@@ -1,7 +1,8 @@
 """
 Bulletins: signed notices that tell a server that it was removed, or that its chain was replaced.
 
-The *chain* is the replicated log, and a *link* is one of its entries.
+The *chain* is the replicated log, and a *link* is one of its entries. The *replica* is the object
+that runs the Paxos protocol for this server.
 
 Ordinary messages may be unable to tell a server that it was removed from the cluster. The cluster
 may have changed its encryption key since, or given the server's name to a new server at another
@@ -53,7 +54,7 @@ class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
         """
         Pass this bulletin's news on to *replica*.
 
-        The news may be that the replica was removed from the cluster, or that its log was replaced.
+        The news may be that this server was removed from the cluster, or that its log was replaced.
         """
         if self.cluster != replica.membership.cluster:
             return
@@ -65,7 +66,11 @@ class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def bulletin_of(replica: BaseReplicatedValue) -> Bulletin | None:
-    """Return a bulletin from the saved state of *replica*; None if that server is no member."""
+    """
+    Build a bulletin from the state that *replica* has saved.
+
+    Return None if this server is not a member of the cluster.
+    """
     state = replica.saved
     charter = state and state.snapshot.charter
     if not (state and state.founding and charter and charter.names(replica.uid, state.birth)):

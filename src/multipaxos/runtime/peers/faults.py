@@ -52,7 +52,11 @@ class NetworkFaults:
 
 
 def parse_faults(line: str | bytes, servers: Collection[str]) -> NetworkFaults:
-    """Parse the JSON form of :meth:`NetworkFaults.plain`. Raises FaultLineError."""
+    """
+    Parse *line*, a JSON object that describes faults; raise FaultLineError if it is invalid.
+
+    The object has the form that :meth:`NetworkFaults.plain` returns.
+    """
     try:
         told = json.loads(line)
     except (ValueError, RecursionError) as error:

@@ -48,7 +48,7 @@ class Announcements:
     """
     Tells peers of the long messages that are being encoded for them.
 
-    While a master encodes and saves a long log entry, it sends no heartbeat. Without an
+    While the cluster's leader encodes and saves a long log entry, it sends no heartbeat. Without an
     announcement, its peers would take it for dead.
     """
 

@@ -83,11 +83,15 @@ class PeerMessenger:
     Long messages are encoded, encrypted, decrypted and decoded in a thread, so shorter messages may
     overtake them.
 
-    Several checks keep out stray messages. An incoming message must be well-formed, belong to this
-    cluster, and be addressed to this server. Its sender must not claim to be another server, and
-    ``address_book`` must accept its source address. Two callbacks help to judge a sender at an
-    unknown address: *position* returns how far this server is in the replicated log, and *ask*
-    sends that sender a WhereAreYou probe.
+    Several checks keep out stray messages:
+
+    - An incoming message must be well-formed, belong to this cluster, and be addressed to this
+      server.
+    - Its sender must not claim to be another server.
+    - ``address_book`` must accept its source address.
+
+    Two callbacks help to check a sender at an unknown address. *position* returns how far this
+    server is in the replicated log, and *ask* sends that sender a WhereAreYou probe.
 
     If the cluster has a key, authenticated encryption (``seals``) keeps out attackers: a message
     that fails authentication is not even parsed.

@@ -3,8 +3,9 @@ Gives each *question* to a peer (a WhereAreYou message) a random *mark*, which t
 
 The mark matches a reply (IAmAt) to its question. That is needed because a reply may date from
 before a restart, or may be replayed. The asker appends a fresh mark to the question's *birth*
-field, which identifies the asker. Servers of every release copy that field into their reply. The
-time at which the question was asked is not sent. The asker stores that time under the mark, and
+field, which identifies the asker. Servers of every release copy that field into their reply.
+
+The time at which the question was asked is not sent. The asker stores that time under the mark, and
 adds it to the reply when the reply arrives.
 
 The mark ends with the port on which the asker listens, because a TCP connection does not reveal

@@ -48,10 +48,16 @@ class Seals:
     *uid* is the name of this server, and *cluster* is the name of its cluster.
 
     During key rotation, servers get a new key at different times. So each message is sealed with
-    the newest key that its receiver has been seen to use. About once a second (once after each call
-    of :meth:`turn`), a peer is also sent extra copies of one message, one sealed with each newer
-    key. A peer that has such a key receives a duplicate, and uses that key for its replies. A peer
-    that lacks the key drops the copy. Paxos tolerates both duplication and loss.
+    the newest key that its receiver has been seen to use.
+
+    To find out whether a peer has a newer key, this server sends it extra copies of one message,
+    one sealed with each newer key. That happens about once a second (once after each call of
+    :meth:`turn`).
+
+    - A peer that has such a key receives a duplicate, and uses that key for its replies.
+    - A peer that lacks the key drops the copy.
+
+    Neither case does harm, because Paxos tolerates both duplication and loss.
     """
 
     def __init__(self, cluster: str, uid: str, keys: Keys = NO_KEY) -> None:

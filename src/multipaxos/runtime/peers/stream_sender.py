@@ -166,7 +166,8 @@ class PeerQueue(ClientFactory):
         """
         The upper limit of the next backoff, in seconds. It doubles with each failure.
 
-        A backoff is drawn from the upper half of this window, so it is never near zero.
+        The actual backoff is random, between half of this limit and all of it, so it is never near
+        zero.
         """
         self._until = 0.0
         """When the current backoff ends."""

@@ -8,6 +8,7 @@ reply in its place (``chain/evaluation.py``). So applying the log never requires
 ``scripts.py`` is the code for the server that receives a script from a client. The code for the
 proposing server is in ``runner.py``, ``threads.py``, ``executor.py``, ``machines/workspace.py`` and
 ``settlement.py``. ``sandbox.py`` and the Lua files define everything that a script can access.
+
 ``older_chains.py`` is used only until a cluster has been upgraded to version 7 of the state
-machine.
+machine, which is the code that applies commands to the data.
 """

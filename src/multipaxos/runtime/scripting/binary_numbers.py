@@ -29,7 +29,12 @@ def pack_field(code: bytes, size: int, order: bytes, number: bytes) -> bytes:
 
 
 def unpack_field(code: bytes, order: bytes, field: bytes) -> float:
-    """Invert :func:`pack_field`. An integer is signed if its *code* is a lower-case letter."""
+    """
+    Decode the bytes *field* into a number, for Lua's ``struct.unpack``.
+
+    *code* is the field's format letter, and *order* is its byte order. An integer is signed if
+    *code* is a lower-case letter. This is the inverse of :func:`pack_field`.
+    """
     field = field if order == b"little" else field[::-1]
     if code in (b"f", b"d"):
         return float(struct.unpack(b"<" + code, field)[0])
@@ -46,7 +51,12 @@ def pack_number(number: float) -> bytes:
 
 
 def unpack_number(packed: bytes) -> float:
-    """Invert :func:`pack_number`. As in Redis, integers of 2^63 or more become negative."""
+    """
+    Decode the number in *packed*, which is in MessagePack format.
+
+    As in Redis, integers of 2^63 or more become negative. This is the inverse of
+    :func:`pack_number`.
+    """
     if packed.startswith(_UNSIGNED_LONG_MARK):
         return float(int.from_bytes(packed[1:], signed=True))
     return float(msgpack.decode(packed))

@@ -91,9 +91,11 @@ class Executor:
         """Start an interpreter; no value may take more than *value_bytes_max*."""
         self._rules = CommandRules(machine=Dictionary(), value_bytes_max=value_bytes_max)
         # The commands that can take the fast path in _parse, indexed by the name that a script
-        # uses. A command is left out if the server must parse its arguments to add a value of its
-        # own, such as the current time. The fast path does not validate arguments; that happens
-        # when the command runs.
+        # uses.
+        #
+        # A command is left out if the server must parse its arguments to add a value of its own,
+        # such as the current time. The fast path does not validate arguments; that happens when the
+        # command runs.
         self._as_given = {
             written: (name, declared)
             for written, (name, *_) in self._rules.names.items()

@@ -1,11 +1,15 @@
 """
 Runs *jobs* (clients' requests to run scripts) while the state machine is older than version 7.
 
+The state machine is the code that applies commands to the data. Its version rises when the cluster
+is upgraded.
+
 In newer clusters, a script is run by the server that proposes it for the replicated log. In an
-older cluster, that server may be too old to run scripts. So the server that receives a job runs it
-on its own copy of the data. It then submits the writes as a transaction, which takes effect only if
-the data that the job read is still unchanged. If that data has changed, the job has had a
-*conflict* and runs again.
+older cluster, that server may be too old to run scripts.
+
+So in an older cluster, the server that receives a job runs it on its own copy of the data. It then
+submits the writes as a transaction, which takes effect only if the data that the job read is still
+unchanged. If that data has changed, the job has had a *conflict* and runs again.
 
 With retries alone, a follower's script might have a conflict every time. So a server that has had a
 conflict writes a *ticket* into the replicated log, as release 0.5.0 does. The tickets form a queue,
@@ -180,8 +184,8 @@ class ConditionalScripts:
         replica = self._server.replica
         count = 1 if self._waiting[0].conflicts >= CONFLICTS_TOGETHER else STEPS_TOGETHER
         taken = [self._waiting.popleft() for _ in range(min(count, len(self._waiting)))]
-        # Bring the replica's time up to date. It was last set when the replica handled an event,
-        # which may have been long ago.
+        # Update the current time in *replica*, the object that runs Paxos for this server. That
+        # time was last set when the object handled an event, which may have been long ago.
         replica.now = self._server.driver.clock.seconds()
         machine = cast("KeyedMachine", inner(replica.machine).at(replica.time_to_read_at()))
         runs = [Run(one.job.task, one.job.sources) for one in taken]

@@ -7,17 +7,22 @@ also :mod:`multipaxos.chain.evaluation`.
 
 A script runs on the state that the next link will be applied to, and sees that link's timestamp as
 the current time. The script's writes and reply are called its *effects*. The link holds these
-effects, not the script. If a script is slow, the server goes on serving reads and other servers,
-but later writes to the script's keys wait.
+effects, not the script.
+
+While a slow script runs, the server goes on serving reads and other servers. Later writes to the
+script's keys must wait.
 
 Short writes to other keys do not wait, because clients could otherwise not renew their locks during
 a long script. Such a write *passes* the script: it goes into an earlier link.
 
 Passing does not break linearizability, because a slow script is checked when it ends. Its effects
-are proposed only if it would do the same on the newer state. That requires two things. First, none
-of the keys that it has used has changed or expired. Second, it has read nothing that depends on the
-clock or on the whole keyspace. If the check fails, the effects are dropped, and the script runs
-again. So letting the wrong write pass can delay a script, but cannot make its result wrong.
+are proposed only if it would do the same on the newer state. That requires two things:
+
+- None of the keys that the script has used has changed or expired.
+- The script has read nothing that depends on the clock or on the whole keyspace.
+
+If the check fails, the effects are dropped, and the script runs again. So letting the wrong write
+pass can delay a script, but cannot make its result wrong.
 """
 
 from collections.abc import Callable, Sequence
@@ -63,9 +68,11 @@ RUNS_MAX = 4
 """
 The maximum number of times that one slow script is run.
 
-A slow script runs again if the data that it has read has changed in the meantime. If that happens
-even during the last run, the script is refused. This server holds back all writes during the last
-run, so only a log entry from another server can change the data then.
+A slow script runs again if the data that it has read has changed in the meantime. If the data
+changes during the last run too, the script is refused.
+
+This server holds back all writes during the last run, so only a log entry from another server can
+change the data then.
 """
 
 
@@ -210,10 +217,10 @@ class ScriptRunner:
         Run *tasks* in order, and return the writes and replies of those that end quickly.
 
         *scripts* are the requests that the tasks were parsed from. The server waits only briefly.
-        A script that is still running after that is kept in ``_slow``, unless one is there already.
+        If a script is still running after that, and ``_slow`` is None, it is kept in ``_slow``.
 
-        If the first script is being run again because its data has changed, *earlier* is its
-        previous run.
+        *earlier* is normally None. If the first script is being run again because its data has
+        changed, *earlier* is that script's previous run.
         """
         server, sized = self._server, before.tally()
         machine, began_at = server.replica.machine, server.driver.clock.seconds()
@@ -255,9 +262,11 @@ class ScriptRunner:
         """Tell whether *update* may be proposed while the script *slow* is still running."""
         workspace, command = slow.run.workspace, update.command
         # A write that is proposed ahead of the script advances the log's clock. A key that the
-        # script has read may then expire, which forces the script to run again. We take that risk
-        # during the first run, so that clients can renew their locks. During later runs, writes
-        # wait once such a key is due to expire, or else the script might never succeed.
+        # script has read may then expire, which forces the script to run again.
+        #
+        # During the first run we take that risk, so that clients can renew their locks. During
+        # later runs, writes must wait as soon as such a key is due to expire. Otherwise the script
+        # might never succeed.
         seconds = self._server.driver.clock.seconds() - slow.began_at if slow.runs > 1 else 0
         time = workspace.time + int(seconds * SECOND)
         if slow.used_before is None or not workspace.may_be_moved_to(time):

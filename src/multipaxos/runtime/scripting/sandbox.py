@@ -59,7 +59,7 @@ class StoppedError(Exception):
     """Stops a script for a *reason*. The script cannot catch this."""
 
     def __init__(self, reason: Stop) -> None:
-        """Keep the *reason*."""
+        """Store the *reason* why the script must stop."""
         self.reason = reason
 
 

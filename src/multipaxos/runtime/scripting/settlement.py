@@ -52,9 +52,11 @@ class Settlement:
         """
         self.effects: dict[Run, tuple[Command, Command, Application | None]] = {}
         """
-        Three things for each run. First, the transaction that replaces the script in the log.
-        Second, the script's reply, encoded as strings. Third, the result of applying that
-        transaction, or None if it was not applied in advance.
+        Maps each run to a tuple of three items:
+
+        1. The transaction that replaces the script in the log.
+        2. The script's reply, encoded as strings.
+        3. The result of applying that transaction, or None if it was not applied in advance.
         """
         self._machine, self._quota_mib, self._limit = machine, quota_mib, limit
         self._characters_left = LINK_CHARACTERS
@@ -68,9 +70,10 @@ class Settlement:
         keys, machine, share = run.workspace, self._machine, 0.0
         is_at_limit = run.stop is None and self._is_at_limit(keys)
         # A coalesced run combines the scripts of several clients. Stopping it makes the server
-        # submit those scripts again one by one. That is necessary if the run has writes for the
-        # audit log, which must name each script's user. It is also necessary if the data has
-        # exceeded a size limit during the run, because each script must be checked separately.
+        # submit those scripts again one by one. That is necessary in two cases:
+        # - The run has writes for the audit log, which must name each script's user.
+        # - The data has exceeded a size limit during the run, so each script must be checked
+        #   separately.
         if run.task.is_coalesced and (run.logged or is_at_limit):
             run.stop = run.stop or Stop.COALESCED
         if run.stop is None and is_at_limit and keys.growth > 0:

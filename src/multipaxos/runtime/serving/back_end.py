@@ -3,6 +3,9 @@ What a server offers to the Redis front end, which serves its clients.
 
 A *link* is an entry of the replicated log. A server is *cut off* if it gets no answers from a
 majority of the cluster, or if it lags behind that log and fails to catch up.
+
+The *state machine* is the code that applies commands to the data. Its version rises when the
+cluster is upgraded.
 """
 
 from collections.abc import Callable, Collection, Generator, Mapping
@@ -124,7 +127,7 @@ class ServerBackEnd:
         return self.node.driver.halted
 
     def role(self) -> Role:
-        """Return this server's role: whether it leads the cluster, or which master it follows."""
+        """Return this server's role: whether it leads the cluster, or which leader it follows."""
         return self.node.role()
 
     def why_unavailable(self, received_at: float) -> str | None:  # noqa: ARG002 - for a proxy

@@ -1,7 +1,8 @@
 """
 Streams a backup to a client in parts, while the cluster goes on taking writes.
 
-A backup holds the state after one *link*, which is an entry of the replicated log.
+A backup holds the state after one *link*, which is an entry of the replicated log. A *replica* is
+the object that holds a server's copy of that state.
 """
 
 from collections.abc import Iterator
@@ -51,8 +52,8 @@ class BackupSender:
     """
     Answers one connection's BACKUP requests.
 
-    A backup does not copy the data: it keeps a reference to an immutable snapshot. So it needs
-    extra memory only for the keys that are changed while it is being sent.
+    A backup does not copy the data: it keeps a reference to the current state, which is immutable.
+    So it needs extra memory only for the keys that are changed while it is being sent.
     """
 
     def __init__(self, back_end: ServerBackEnd, connection: ClientConnection) -> None:

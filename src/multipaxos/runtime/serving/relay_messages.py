@@ -73,7 +73,10 @@ class RelayedMessages:
 
     def count(self, notice: Audiences) -> None:
         """
-        Queue an update of the proxy's subscriber counts to those in *notice*.
+        Queue a job that stores the subscriber counts which the proxy has sent in *notice*.
+
+        For each channel or pattern that it lists, *notice* says how many of the proxy's clients now
+        subscribe to it. That number replaces the previous one.
 
         Raise ValueError if the name of a channel or pattern is too long.
         """
@@ -153,7 +156,7 @@ class RelayedMessages:
         self._answer(call.number, outcome)
 
     def _wanted(self, requests: list[Command]) -> Steps[list[Command]]:
-        """Return the messages in *requests* that a client of the proxy subscribes to."""
+        """Return the messages that *requests* published and that the proxy's subscribers want."""
         found, is_wanted, first = [], dict[Command, bool](), self._stand_ins[0]
         for message in messages_in(self._port.rules.machine, requests):
             where = verb, channel = message[:2]

@@ -50,7 +50,7 @@ class RelayedWaits:
         """About how much memory all places take."""
         self._back_end, self._answer = back_end, answer
         self._places: dict[int, _Place] = {}
-        """The places by their tickets."""
+        """Maps each blocked client's ticket to its place in the server's queues."""
 
     def wait(self, call: Await) -> None:
         """
@@ -82,7 +82,7 @@ class RelayedWaits:
         self._back_end.follow_links()
 
     def leave(self, ticket: int) -> None:
-        """End the wait of *ticket*, if it has not ended."""
+        """Remove the blocked client with this *ticket* from the queues, if it is still there."""
         if ticket in self._places:
             self._back_end.waiters.remove(self._forget(ticket).waiter)
 

@@ -1,8 +1,11 @@
 """
 Emulates Redis Sentinel: reports the master's address, and announces each new master.
 
-So client libraries that support Sentinel can follow a failover without any change to their code.
-They treat our servers as sentinels, and the cluster's name as the service name.
+The *master* is the cluster's elected leader.
+
+Thanks to this emulation, client libraries that support Sentinel can follow a failover without any
+change to their code. They treat our servers as sentinels, and the cluster's name as the service
+name.
 """
 
 from functools import partial
@@ -24,7 +27,7 @@ class Announcer:
     """Publishes Sentinel's messages to the subscribers of one server when the master changes."""
 
     def __init__(self, server: Node, channels: Channels) -> None:
-        """Do nothing until :meth:`start`."""
+        """Prepare to announce new masters through *channels*. :meth:`start` begins the checks."""
         self._server, self._channels = server, channels
         self._is_polling = False
         self._master: Address | None = None
@@ -107,10 +110,11 @@ def to_announce(server: Node, last: Address | None) -> Address | None:
     """
     Return the address of the master to announce, or None if *server* should announce itself.
 
-    *last* is the master that was announced last. It is returned again if the master's lease (its
-    time-limited right to lead) seems to have expired, and no new master is known. *server* may
-    merely have missed the master's messages. If it announced itself in that case, clients would
-    switch to it and never be told to go back.
+    *last* is the master that was announced last. It is returned again if that master's lease (its
+    time-limited right to lead) seems to have expired, and no new master is known.
+
+    The reason is that *server* may merely have missed the master's messages. If *server* then
+    announced itself, clients would switch to it and never be told to go back.
     """
     role = server.role()
     return last if role.master and not role.is_followed else followed_by(server)

@@ -10,9 +10,11 @@ this server submits pops for the first n waiters in that key's queue. If another
 a waiter gets nothing and keeps its place.
 
 To keep the commands linearizable (invariant I11), a waiter gets nil only if its keys were empty at
-some moment of its wait. Either its own pop has shown that, or this server has found the keys empty
-after a *read barrier* that began during the wait. A read barrier is an empty read that brings this
-server's state up to date.
+some moment of its wait. There are two ways to know that:
+
+- The waiter's own pop has found the keys empty.
+- This server has found the keys empty after a *read barrier* that began during the wait. A read
+  barrier is an empty read that brings this server's state up to date.
 """
 
 from collections import OrderedDict
@@ -276,8 +278,8 @@ class Waiters:
         A read barrier is an empty read that brings this server's state up to date.
         """
         if self._server.replica.master is None:
-            # Without a master, bringing this server up to date is costly: the read barrier that
-            # does so needs its own entry in the replicated log. So put the barrier off until a
+            # Without an elected leader, bringing this server up to date is costly: the read barrier
+            # that does so needs its own entry in the replicated log. So put the barrier off until a
             # waiter has timed out and is about to get nil.
             for waiter in [one for one in self._new if not one.is_timed_out]:
                 del self._new[waiter]

@@ -2,16 +2,20 @@
 Storage on disk: a server's Paxos votes, its data, and its history of decided links (log entries).
 
 Three formats give the same guarantees: a log (:class:`LogStorage`), SQLite (:class:`SqliteStorage`)
-and one JSON object (:class:`JsonStorage`). A save returns only once it would survive a power cut. A
-state that is damaged, in use or another server's is refused, with advice on what to do; only an
-absent state counts as missing. Before each save, the storage checks that its files are still in
-place.
+and one JSON object (:class:`JsonStorage`). A save returns only once it would survive a power cut.
+Before each save, the storage checks that its files are still in place.
+
+A state is refused, with advice on what to do, if it is damaged, is in use, or belongs to another
+server. Only an absent state counts as missing.
 
 An old copy, such as a restored backup or a database whose ``-wal`` file was removed or truncated,
-is also refused, because the lock file records the number of saves. This check has limits. The lock
-file is not synced, so its count may be too low after a power cut. Removing the lock file, or
-restoring it with the old state, defeats the check. A server whose state may be old must start
-without that state: it then copies the state from a majority before it votes.
+is also refused, because the lock file records the number of saves. This check has two limits:
+
+- The lock file is not synced, so its count may be too low after a power cut.
+- Removing the lock file, or restoring it with the old state, defeats the check.
+
+A server whose state may be old must start without that state: it then copies the state from a
+majority before it votes.
 """
 
 from multipaxos.configuration.state_directory import default_directory

@@ -121,7 +121,7 @@ _lines: msgspec.json.Decoder[Entry] = msgspec.json.Decoder(Entry)
 
 
 def header_line(header: Header) -> bytes:
-    """Return the first line."""
+    """Return the first line of a backup file, which holds *header* as JSON."""
     return as_json(header) + b"\n"
 
 

@@ -1,8 +1,12 @@
 """
 Compacts, caches and replays the history of decided *links* (entries of the replicated log).
 
-The master server renews its lease on leadership by adding a link to the log. To save space, a lease
-and its consecutive renewals are merged into one link in the older part of the history.
+The *master* (the elected leader) renews its lease on leadership by adding a link to the log. To
+save space, a lease and its consecutive renewals are merged into one link in the older part of the
+history.
+
+The *state machine* is the code that applies commands to the data. Its version rises when the
+cluster is upgraded.
 """
 
 from collections import deque
@@ -70,7 +74,8 @@ class KeptLinks:
     """
     Keeps the newest *links_max* links in memory, as JSON.
 
-    It keeps fewer if they exceed *bytes_max*, but always the last one.
+    It keeps fewer links if their total size exceeds *bytes_max*. The newest link is kept whatever
+    its size.
     """
 
     def __init__(self, links_max: int, bytes_max: float = inf) -> None:

@@ -3,7 +3,10 @@ Stores *links* (entries of the replicated log) in SQLite, and tracks when a stat
 
 Each link is written once: when this server *accepts* it (votes for it in Paxos), or when it is
 *decided* (becomes final). The state that results from the links is written only occasionally, as a
-*checkpoint*. Some links only grant or renew the master server's *lease* on leadership.
+*checkpoint*.
+
+The *master* is the elected leader. Some links only grant or renew its *lease*: its time-limited
+right to lead.
 """
 
 import sqlite3

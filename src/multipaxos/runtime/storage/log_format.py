@@ -3,10 +3,14 @@ The records of a server's state file, which hold *links* (replicated log entries
 
 The *votes* are the server's Paxos promise and acceptances.
 
-The file begins with a *checkpoint*, a copy of the whole state. That consists of one ``header``
-record, any number of ``history`` records (recent links) and ``entries`` records (keys and values),
-one ``snapshot`` (the rest of the replicated state), and a ``save`` with all votes. Each later
-``save`` tells what is new since the save before it.
+The file begins with a *checkpoint*, a copy of the whole state. A checkpoint consists of:
+
+- one ``header`` record;
+- any number of ``history`` records (recent links) and ``entries`` records (keys and values);
+- one ``snapshot`` record (the rest of the replicated state);
+- one ``save`` record with all votes.
+
+Each later ``save`` record tells what is new since the save before it.
 
 The module :mod:`.records` adds a length and a checksum to each record.
 """
@@ -105,8 +109,8 @@ class _Save(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
     """
     early: tuple[wire.EarlyVote, ...] = ()
     """
-    Acceptances of links beyond the first undecided one. They occur when the master proposes several
-    links at a time.
+    Acceptances of links beyond the first undecided one. They occur when the elected leader proposes
+    several links at a time.
 
     A record normally lists only the new acceptances. If it has the field *life*, it lists them all.
     Each acceptance is kept until all links before its link are decided. Later records do not repeat
@@ -159,8 +163,9 @@ def checkpoint_records(
 
     The votes and the first block of *history* (the recent links) are encoded right away, because
     they may hold a very large link. If the current save adds a very large link, this call runs in a
-    background thread, where slow encoding does no harm. The other records are encoded during later
-    saves, which may run in the event loop.
+    background thread, where slow encoding does no harm.
+
+    The other records are encoded during later saves, which may run in the event loop.
     """
     state, snapshot = contents.state, contents.state.snapshot
     entries = entries_of(machine, snapshot.value)

@@ -18,9 +18,11 @@ class Place:
     A state directory, locked for one server from construction until *lock* is closed.
 
     *lock* is the open lock file. It contains a *note*: the server's process id, the state file's
-    id, and the number of saves so far. The note is updated after each save. It is not synced, but
-    it is never ahead of the state, and it survives a process crash. So a state file with fewer
-    saves than the note says is an old copy.
+    id, and the number of saves so far.
+
+    The note is updated after each save, without a sync. It survives a crash of the process, and it
+    is never ahead of the state. So if a state file has fewer saves than the note says, that file is
+    an old copy.
 
     While a server is running, the note begins with a tab. If a starting server finds that tab, its
     previous run has crashed. Earlier releases ignore the tab.

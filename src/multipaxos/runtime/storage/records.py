@@ -52,12 +52,16 @@ class RecordWriter:
         self._offset = 0
         """Where the last record begins."""
         self._head = b""
-        """The last record's head: its checksum, length and kind."""
+        """The first bytes of the last record, which hold its checksum, length and kind."""
         self._reserved = 0
         """Where the preallocated zeros end."""
 
     def append(self, kind: bytes, text: bytes, *, reserves: bool = False) -> None:
-        """Write a record, which is not durable yet. With *reserves*, also preallocate space."""
+        """
+        Write a record, which is not durable yet.
+
+        If *reserves* is true, space for later records may also be preallocated.
+        """
         self._checksum = crc32(text, crc32(kind, self._checksum))
         head = _HEAD_FORM % (self._checksum, len(text), kind)
         # Use join() rather than % formatting, because join() releases the GIL for long bytes.

@@ -96,17 +96,21 @@ class SqliteStorage(FileStorage):
     A link is written once, when its value is accepted. It counts as decided once the server has
     moved on to a later link. The state that results from a link is not saved each time. Loading
     reads the last checkpoint and replays the links since then (as in any log-structured store;
-    Lampson and Sturgis 1976). A new checkpoint is written when those links take more space than the
-    last checkpoint, or when the server skips links by copying a peer's state.
+    Lampson and Sturgis 1976).
+
+    A new checkpoint is written when the links since the last checkpoint take more space than that
+    checkpoint, or when the server skips links by copying a peer's state.
 
     If the state machine has keys, a checkpoint adds only the changed keys to the table ``blocks``.
     Everything else in a checkpoint goes into the single row of the table ``snapshot``. The table
     ``votes`` holds the votes, and ``life`` holds the fields that rarely change.
 
     The database runs in WAL mode with ``synchronous=FULL``: a commit returns once it is on disk.
-    The latest commits are in ``<uid>.sqlite3-wal``, which is part of the state. The first save
-    builds the database under a temporary name and renames it, so a crash never leaves a database
-    without a state. There is only one connection, which one thread uses at a time.
+    The latest commits are in ``<uid>.sqlite3-wal``, which is part of the state.
+
+    The first save builds the database under a temporary name and renames it, so a crash never
+    leaves a database without a state. There is only one connection, which one thread uses at a
+    time.
 
     This object caches what the next save needs to know about the tables. A failed save makes that
     cache wrong, but all later saves are refused anyway.
@@ -169,10 +173,11 @@ class SqliteStorage(FileStorage):
 
     def _sync_all_files(self) -> None:
         # Make the files durable before we act on their contents: a failed or interrupted commit may
-        # be readable although it is not on disk. Once a sync has failed, another sync is not
-        # enough, and the data must be written again. Rewriting SQLite's write-ahead log suffices,
-        # because each commit stays there until SQLite has moved it into the database and synced
-        # the database.
+        # be readable although it is not on disk.
+        #
+        # Once a sync has failed, another sync is not enough, and the data must be written again.
+        # Rewriting SQLite's write-ahead log suffices, because each commit stays there until SQLite
+        # has moved it into the database and synced the database.
         #
         # Call this method before SQLite opens the files. It opens and closes them, and closing a
         # file releases all of the process's locks on it, including SQLite's.
@@ -407,8 +412,10 @@ class SqliteStorage(FileStorage):
 
         # Let this connection move the write-ahead log into the database whenever the log reaches
         # *pages* pages. That number differs between servers, so that they do not all stall at the
-        # same time. A second connection could do the work in the background, but SQLite 3.7.0 to
-        # 3.51.2 can then corrupt the database: sqlite.org/wal.html#walresetbug.
+        # same time.
+        #
+        # A second connection could move the log in the background, but SQLite 3.7.0 to 3.51.2 can
+        # then corrupt the database: sqlite.org/wal.html#walresetbug.
         pages = LOG_PAGES + crc32(self.uid.encode()) % (LOG_PAGES // 4)
         database.execute(f"PRAGMA wal_autocheckpoint = {pages}")
         # Avoid extra writes. By default, some builds of SQLite, such as Debian's, overwrite all

@@ -110,8 +110,8 @@ adds and removes members.
 
 OPERATIONS = 0.1
 """
-The share of runs in which a simulated operator follows the manual's procedures (a *runbook*). Runs
-of the fault level "none" never do.
+The fraction of runs in which a simulated operator follows the manual's procedures (a *runbook*).
+Runs of the fault level "none" are never picked for this.
 """
 DECIDED_BY_OPERATIONS = ("focus", "seconds", "spares", "storage")
 """
@@ -183,9 +183,10 @@ class CampaignPlan:
     Everything that determines a campaign, such as the number of *runs* and their *seed*.
 
     *pattern* is the template for each run's plan. The fault level, the combination of strategies
-    and the request rate differ from run to run. Most runs also get random values for the fields in
-    FREE, except for those that the user has set. A field counts as set if its value in *pattern* is
-    not the default, or if *settled* lists it.
+    and the request rate differ from run to run.
+
+    Most runs also get a random value for each field in FREE that the user has not set. A field
+    counts as set if its value in *pattern* is not the default, or if *settled* lists it.
     """
 
     seed: int
@@ -278,7 +279,12 @@ class CampaignPlan:
         return replace(self._completed(plan), faults=faults, focus="service", founded=True)
 
     def _completed(self, plan: RunPlan) -> RunPlan:
-        """Return *plan* with no strategy left out, if the campaign allows that combination."""
+        """
+        Return a copy of *plan* whose list of disabled protocol features (``without``) is empty.
+
+        The copy is made only if the campaign tests clusters of this size that have an elected
+        leader and no feature disabled. Otherwise, return *plan* unchanged.
+        """
         is_allowed = Combination(servers=plan.servers, master=True) in self.combinations
         return replace(plan, without=()) if is_allowed else plan
 

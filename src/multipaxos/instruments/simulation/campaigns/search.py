@@ -4,6 +4,8 @@ Steers a campaign (many simulated runs) toward runs like those that reached a ra
 Half of the runs are purely random. Each of the others imitates an earlier run that reached one of
 the rarest situations. It copies most of that run's settings (its *traits*), such as the number of
 servers, the limits and the kinds of faults. The individual requests, faults and delays are new.
+
+Runs are played in batches, called *generations*.
 """
 
 from collections.abc import Iterable, Mapping
@@ -15,7 +17,7 @@ from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.situations import Situation
 
 SHARE = 0.5
-"""The share of runs that imitate an earlier one."""
+"""The fraction of runs that imitate an earlier one."""
 CHANGED = 0.15
 """The probability that a run picks a setting at random, rather than from the run it imitates."""
 EXAMPLES_MAX = 12
@@ -87,7 +89,7 @@ class Search:
 
     @classmethod
     def from_json(cls, content: Mapping[str, Any]) -> Self:
-        """Restore a search from the output of :meth:`to_json`."""
+        """Return a search with the counts and examples that :meth:`to_json` put in *content*."""
         search = cls()
         for situation in Situation:
             search.counts[situation] = content[situation]["runs"]

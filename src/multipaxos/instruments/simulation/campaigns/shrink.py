@@ -42,7 +42,8 @@ class Shrinking:
             self._take_shorter_runs()
             if self.plan.has_redis_clients:
                 # With Redis clients, requests take most of a run's time, so remove requests before
-                # trying the steps below. Removing faults first allows more requests to be removed.
+                # trying the other reductions. Remove faults even earlier, because more requests can
+                # then be removed.
                 self._leave_out_faults()
                 self._leave_out_requests()
             self._take_fewer_servers()
@@ -60,7 +61,7 @@ class Shrinking:
         self.attempts += 1
         try:
             violation = self.play(candidate)
-        except Exception:  # noqa: BLE001 - a user's strategy may crash in the smaller run
+        except Exception:  # noqa: BLE001 - a user's mixin may crash in the smaller run
             return False
         if violation is None or violation.name != self.name:
             return False

@@ -25,7 +25,7 @@ class Workers(Generic[Task, Report]):
     """
 
     def __init__(self, work: Callable[[Task], Report], jobs: int) -> None:
-        """Start *jobs* processes, which import *work* by name."""
+        """Start *jobs* processes. Each of them imports the function *work* by its name."""
         self._processes: dict[Connection, BaseProcess] = {}
         self._at: dict[Connection, Task] = {}
         """The task that each busy worker is doing, by its connection."""

@@ -106,8 +106,8 @@ class SimulatedDisk:
         """
         self.survived: Outbox | None = None
         """
-        The outbox (data to save and messages to send) of a save that was interrupted, but whose
-        data reached the disk anyway and was loaded at a restart.
+        The outbox (data to save and messages to send) of an interrupted save. It is set only if
+        the data reached the disk despite the interruption, and was loaded at a restart.
         """
         self._dying = False
         self._holder: object | None = None
@@ -163,7 +163,11 @@ class SimulatedDisk:
         return found
 
     def write(self, holder: object, save: Save) -> None:
-        """Store *save* for *holder*. If a fault is due, raise StorageError or PowerCut."""
+        """
+        Store *save*. *holder* must be the storage that holds the lock on the file.
+
+        If a fault is due, raise StorageError or PowerCut.
+        """
         assert holder is self._holder, "OneProcessOneFile: written without the lock"
         self.busy_seconds += self.save_seconds
         if self.stall or self.cut or self.fails or self.full:

@@ -1,4 +1,4 @@
-"""A disk on which a real server's storage keeps its files, in a simulated file system."""
+"""A disk that runs a real server's storage code on top of a simulated file system."""
 
 import errno
 import os

@@ -2,9 +2,11 @@
 An in-memory file system that loses unsynced data when the power fails.
 
 It stands in for :mod:`multipaxos.runtime.storage.file_system`, so that real storage code runs on
-it. It is stricter than most file systems. Syncing a file does not make its directory entry durable,
-and a power cut may keep the earlier unsynced changes to directory entries but lose the later ones.
-As on Linux, if a sync fails, the next sync reports success without writing the lost data.
+it. It is stricter than most file systems:
+
+- Syncing a file does not make its directory entry durable.
+- A power cut may keep the earlier unsynced changes to directory entries, and lose the later ones.
+- As on Linux, if a sync fails, the next sync reports success without writing the lost data.
 """
 
 import errno

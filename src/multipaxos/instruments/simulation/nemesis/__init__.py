@@ -1,6 +1,6 @@
 """
-The *nemesis*: it decides which faults a run suffers, and injects them.
+The fault injector, called the *nemesis*: it decides which faults a run suffers, and injects them.
 
-Reading order: fault_plan, schedule, injector; then triggers, swarm and focus, which make rare
-situations common.
+Read the modules ``fault_plan``, ``schedule`` and ``injector`` first. Then read ``triggers``,
+``swarm`` and ``focus``, which make rare situations common.
 """

@@ -69,7 +69,7 @@ class FaultPlan:
     outage_seconds_max: float = 9.0
     """The longest that a fault lasts."""
     clock_error: float = 0.0
-    """The largest drift of a clock, as a share of the drift that the servers' settings tolerate."""
+    """The largest drift of a clock, as a fraction of the drift that the settings tolerate."""
     gone: Gone = Gone.NOBODY
     """Whether and how a minority of the servers stays unavailable after all other faults end."""
     replay_seconds: float = 0.0
@@ -78,14 +78,14 @@ class FaultPlan:
     """How many times an operator asks the master (the leader) to hand over to another server."""
     stale_votes: float = 0.0
     """
-    The share of Paxos Accept messages that reach only a minority of the servers. That minority is
-    then cut off from the others.
+    The fraction of Paxos Accept messages that reach only a minority of the servers. That minority
+    is then cut off from the others.
     """
     lost_replies: float = 0.0
     """The probability that a fault strikes while a server's reply is on its way to a proxy."""
 
     def without(self, *parts: str) -> "FaultPlan":
-        """Return a copy with some of :data:`PARTS` switched off."""
+        """Return a copy without the faults named in *parts*; :data:`PARTS` lists the names."""
         network, calm = self.network, CALM
         off = {name: 0.0 for name in ("loss", "duplication", "detour") if name in parts}
         off_too = off | ({"jam": 0.0} if "delay" in parts else {})

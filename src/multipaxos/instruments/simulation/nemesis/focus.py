@@ -2,9 +2,11 @@
 A *focus* makes a short run keep one part of the protocol busy, and aims the faults at that part.
 
 Swarm testing (see the module ``swarm``) draws each condition of a run independently, so conditions
-seldom coincide. For example, few runs have a snapshot that is sent in pieces, a server that needs
-the snapshot, and a fault during the transfer. A focus draws such conditions together. It lists the
-messages, triggers and limits that matter to its part of the protocol, and adds no check of its own.
+seldom coincide. For example, few runs have all three of these: a lagging server that needs a copy
+of the data, a copy so large that it takes several messages, and a fault during the transfer.
+
+A focus draws such conditions together. It lists the messages, triggers and limits that matter to
+its part of the protocol, and adds no check of its own.
 
 A *trigger* is a protocol event, such as the sending of a Prepare, that can set off a fault. A
 *strategy* is a mixin that adds one feature to the servers' protocol.

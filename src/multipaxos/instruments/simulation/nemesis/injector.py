@@ -43,8 +43,8 @@ during the pause does not answer reads from its own state.
 
 DRAWS_MAX = 8
 """
-The most times that the servers that stay available are drawn again, in an attempt to leave the
-master (the leader) out of them.
+The limit on repetitions of a random draw. The draw picks the servers that stay available at the end
+of a run. Some runs repeat it until the master (the leader) is not among those servers.
 """
 
 POLL_SECONDS = 0.02
@@ -100,9 +100,10 @@ class Nemesis:
         """
         Schedule the faults that wait for the protocol event *aim*, which server *uid* just caused.
 
-        They strike after the server has finished handling the event. The exception is a
-        CRASH_IN_SAVE without a delay. That fault is set up at once, so that the crash can hit the
-        save that the server makes for this very event.
+        A CRASH_IN_SAVE fault without a delay is set up at once, so that the crash can hit the save
+        that the server makes for this very event.
+
+        All other faults strike after the server has finished handling the event.
         """
         for fault in self.faults:
             if fault.aim is aim:
@@ -116,7 +117,8 @@ class Nemesis:
         """
         Stop injecting faults, restart the servers that are down, and heal the network.
 
-        Unless *gone* is NOBODY, a minority of the servers stays unavailable, in the way it names.
+        Unless *gone* is NOBODY, a minority of the servers stays unavailable. *gone* says how: those
+        servers may be dead or cut off, for example.
         """
         self.stopped = True
         self._stops += 1

@@ -33,7 +33,11 @@ class SimulatedBackground:
     _last_seconds: float = 0.0
 
     def attempt(self, work: Callable[[], T], updates: Iterable[Update]) -> T | None:
-        """Draw how long *updates* take to apply. If zero, return ``work()``; otherwise None."""
+        """
+        Draw how long *updates* take to apply. *work* is the function that applies them.
+
+        If they take no time, call *work* and return its result. Otherwise return None.
+        """
         self._last_seconds = self.seconds(updates)
         return None if self._last_seconds else work()
 

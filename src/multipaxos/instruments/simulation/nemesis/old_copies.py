@@ -17,7 +17,11 @@ from multipaxos.instruments.simulation.disks.disk import Copy, Rollback
 
 @dataclass(frozen=True, slots=True)
 class _Loss:
-    """A disk's *rollback*. *links* numbers the log entries whose votes the disk may have lost."""
+    """
+    The votes that a disk may have lost in a *rollback* to an old copy.
+
+    *links* holds the numbers of the log entries on which those votes were cast.
+    """
 
     rollback: Rollback
     links: range
@@ -44,9 +48,14 @@ class OldCopies:
         """
         Roll back the disk of *uid* to the copy made by :meth:`take`, or else to a recent save.
 
-        Return whether the disk was rolled back. It is left alone if it has no older state, if it is
-        full, or if its next save is set to fail or crash. *draw* is a random number that selects
-        the recent save. An even *draw* selects none, so that the caller wipes the disk.
+        *draw* is a random number that selects the recent save.
+
+        Return whether the disk was rolled back; if it was not, the caller wipes it. The disk is not
+        rolled back in any of these cases:
+
+        - It has no older state.
+        - It is full, or its next save is set to fail or crash.
+        - No older copy was made by :meth:`take`, and *draw* is even.
         """
         disk = self._cluster.servers[uid].disk
         if not disk.recent or disk.full or disk.fails or disk.cut is not None:

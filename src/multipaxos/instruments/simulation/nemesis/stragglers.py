@@ -1,12 +1,15 @@
 """
 Sends *stragglers*: copies of messages that arrive when they are out of date.
 
-By then their Paxos round or snapshot transfer may be over, or their sender may be gone.
+By then their Paxos round may be over, or their sender may be gone. Or they may belong to a finished
+transfer, in which the data was sent to a lagging server in numbered *parts*.
 
-Some copies arrive after a random delay. Others arrive when they are easiest to mistake: just ahead
-of a *lookalike*. That is a newer message about another log entry, but with the same sender,
-receiver, kind, and proposal or part number. Finally, when a proposer begins another round, the
-votes of its earlier rounds may all arrive again.
+Copies arrive at three kinds of moment:
+
+- After a random delay.
+- Just ahead of a *lookalike*, when they are easiest to mistake. A lookalike is a newer message that
+  has the same sender, receiver, kind, and proposal or part number, but is about another log entry.
+- When a proposer begins another round. The votes of its earlier rounds may then all arrive again.
 
 Random faults treat all messages alike, so they mostly hit common kinds. Here the n-th message of
 each kind is copied with probability ALWAYS_COPIED / n, so that rare kinds are copied too.

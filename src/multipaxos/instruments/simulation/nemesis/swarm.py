@@ -186,7 +186,7 @@ class SwarmConfig:
     aimed: tuple[Fault, ...] = ()
     """The faults that are set off by a protocol event rather than at a fixed time."""
     echoes: float = 0.0
-    """The share of requests that are sent again long after they were answered."""
+    """The fraction of requests that are sent again long after they were answered."""
     has_listeners: bool = False
     """Whether extra clients read at every server right after each acknowledged write."""
     distance: float = 0.0
@@ -203,8 +203,8 @@ class SwarmConfig:
     """
     The interval at which old messages are sent again; 0 for never.
 
-    This field, *hand_overs*, *stale_votes* and *gone* are copied into the :class:`FaultPlan`, which
-    describes them.
+    This field is copied into the run's :class:`FaultPlan`. So are the fields *hand_overs*,
+    *stale_votes* and *gone*, which that class describes.
     """
     hand_overs: int = 0
     gathers: bool = False
@@ -248,7 +248,7 @@ class SwarmConfig:
         return equipment
 
     def keeping(self, strategy: str) -> "SwarmConfig":
-        """Return this configuration, except that no server lacks *strategy*."""
+        """Return a copy of this configuration that takes the mixin *strategy* from no server."""
         servers = {
             uid: replace(server, without=server.without - {strategy})
             for uid, server in self.servers.items()

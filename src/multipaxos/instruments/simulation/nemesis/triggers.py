@@ -1,8 +1,9 @@
 """
 The moments at which a fault does the most harm, and the observer that waits for them.
 
-A fault at a random time rarely hits the few milliseconds in which, say, a snapshot is in flight or
-a leader is being elected. So an *aimed* fault waits for such a moment, which is its *trigger*.
+A fault at a random time rarely hits the few milliseconds in which, say, a leader is being elected,
+or a copy of the data is on its way to a lagging server. So an *aimed* fault waits for such a
+moment, which is its *trigger*.
 
 A *bid* is a server's proposal to make itself the master (the leader). A *link* is one numbered
 entry of the cluster's replicated log.

@@ -1,9 +1,12 @@
 """
 An operator who follows the manual, one procedure at a time, while the faults go on.
 
-A procedure is a generator that yields the seconds to wait. It does only what docs/running.md
-allows, and skips any step that would leave too few servers to decide. So it must always complete
-once the faults stop, and must leave a cluster in which any majority can decide.
+The operator's schedule consists of *steps*, such as adding a member. Each step is carried out by a
+*procedure*: a generator that yields the seconds to wait.
+
+A procedure does only what docs/running.md allows, and skips any step that would leave too few
+servers to decide. So it must always complete once the faults stop, and must leave a cluster in
+which any majority can decide.
 
 The *chain* is the cluster's replicated log, and a *link* is one numbered entry of it. To *found* a
 chain is to create it, which servers with empty disks do. A recovery or a restore replaces the chain

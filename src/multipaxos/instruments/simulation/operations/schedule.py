@@ -1,4 +1,8 @@
-"""The schedule of an operator's steps: drawn from the seed before the run, as faults are."""
+"""
+The schedule of a simulated operator's *steps*: administrative tasks, such as adding a member.
+
+Like the faults, the steps are drawn from the seed before the run begins.
+"""
 
 from dataclasses import dataclass
 from enum import StrEnum

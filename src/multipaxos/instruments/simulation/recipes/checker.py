@@ -6,8 +6,10 @@ simulator's own time, which does not drift as a program's clock does. A *hold* i
 leadership, permit or queue item, and its *token* is a fencing token.
 
 A restore or a recovery of the cluster can erase a hold. The holder then has the length of one lease
-to notice the loss. During that grace period, the mutual exclusion check ignores the holder, but
-tokens must still keep growing. FLUSHDB gives a holder no grace period.
+to notice the loss. During that grace period, the mutual exclusion check ignores the holder.
+
+The grace period does not affect the check that tokens keep growing. There is no grace period after
+FLUSHDB.
 """
 
 from collections.abc import Callable

@@ -248,7 +248,7 @@ class Program(AsyncRunner):
         return call.outcome
 
     def watch(self, key: str | None, *, prefix: str | None, from_link: int) -> "SimulatedWatch":
-        """Return a watch of *key*, or of the keys with *prefix*."""
+        """Return an object that reports changes to *key*, or else to all keys with *prefix*."""
         if key is not None:
             return SimulatedWatch(self, key.__eq__, from_link)
         return SimulatedWatch(self, lambda each: each.startswith(prefix or ""), from_link)

@@ -91,8 +91,8 @@ class RecipeRun(RandomRun):
             seconds=SECONDS,
             faults=rng.choice(LEVELS),
             master=True,
-            # The strategy "reads" lets the leader answer reads locally. Some runs leave it out, so
-            # that reads go through the replicated log and may share a log entry with writes.
+            # The protocol feature "reads" lets the leader answer reads locally. Some runs leave it
+            # out, so that reads go through the replicated log and may share an entry with writes.
             without=rng.choice(((), ("reads",))),
             state="dictionary",
             founded=True,

@@ -270,8 +270,10 @@ class Workload:
         """
         Tell the checker that the program relies on *hold* for the length of a ``with`` block.
 
-        The program relies on the hold until its ``on_lost`` callback is called. A paused program
-        cannot get that call, so during a pause it counts as a holder only while its lease runs.
+        The program relies on the hold until its ``on_lost`` callback is called.
+
+        A paused program cannot get that call. So during a pause, the program counts as a holder
+        only until its lease expires.
         """
 
         def trusts() -> bool:

@@ -14,11 +14,11 @@ from multipaxos.instruments.simulation.redis.replies import Reader, Typed
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
 
 SLOW_READERS = 0.1
-"""The share of clients that read so slowly that the server's buffer for them fills."""
+"""The fraction of clients that read so slowly that the server's buffer for them fills."""
 IN_PIECES = 0.1
-"""The share of a client's writes to its socket that arrive in two pieces."""
+"""The fraction of a client's writes to its socket that are split and arrive in two parts."""
 INLINE = 0.01
-"""The share of requests that are sent as inline commands, instead of as RESP arrays."""
+"""The fraction of requests that are sent as inline commands, instead of as RESP arrays."""
 
 _MESSAGES = ([b"message"], [b"pmessage"], [b"smessage"])
 _pack: Any = hiredis.pack_command

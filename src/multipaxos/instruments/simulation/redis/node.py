@@ -30,14 +30,14 @@ from multipaxos.trace import Silence
 
 SLOW_SCRIPTS = (0.0, 0.05, 0.2, 0.2)
 """
-The choices for the share of slow Lua scripts in a server process.
+The choices for the fraction of slow Lua scripts in a server process.
 
 A script is *slow* if the server's event loop stops waiting for it and goes on with other work.
 """
 WITH_METRICS = 0.3
-"""The share of processes that collect metrics."""
+"""The fraction of server processes that collect metrics."""
 ENCODED = 0.03
-"""The share of messages between servers that are encoded and decoded, as on a real network."""
+"""The fraction of messages between servers that are encoded and decoded, as on a real network."""
 NO_DIRECTORY = Path("/nonexistent")
 """A server's data directory. It does not exist, because the server's disk is simulated."""
 

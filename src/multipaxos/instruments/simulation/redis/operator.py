@@ -33,7 +33,11 @@ class Restarts:
         self._has_master = plan.master
 
     def switch_master(self) -> None:
-        """Toggle the setting ``elect_master``, and restart all servers in turn to apply it."""
+        """
+        Switch leader election on or off, and restart all servers in turn to apply the change.
+
+        This imitates an operator who toggles the setting ``elect_master``.
+        """
         plan, self._has_master = self._plan, not self._has_master
         strategies = strategy_names(master=self._has_master, without=plan.without, extra=plan.extra)
         self._cluster.equipment = plan.swarm.equipment(

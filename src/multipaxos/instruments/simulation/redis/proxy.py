@@ -116,8 +116,12 @@ class SimulatedProxy:
         """
         Prepare a new *account* for the simulation, and return an I/O worker for it.
 
-        This installs a check that runs before the proxy disconnects subscribers over missed
-        messages (:meth:`_check_gap`). It also installs the simulation's deliberate bug, if any.
+        An *account* serves all clients of the proxy that have the same credentials. Its *I/O
+        worker* reads their sockets and serves simple commands without Twisted.
+
+        Preparing the account installs the simulation's deliberate bug, if any. It also installs
+        :meth:`_check_gap`, a check that runs before the proxy disconnects subscribers that have
+        missed messages.
         """
         feed: Any = account.feed
         feed._begin_anew = partial(self._check_gap, account, feed._begin_anew)  # noqa: SLF001

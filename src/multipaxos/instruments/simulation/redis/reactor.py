@@ -65,12 +65,17 @@ class Reactor:
         self.callLater(0, action)
 
     def addReader(self, worker: Any) -> None:
-        """Let an I/O *worker* read whenever one of its sockets has something."""
+        """
+        Make *worker* read whenever one of its sockets has data.
+
+        *worker* is an I/O worker: an object that serves simple commands straight from the clients'
+        sockets, without Twisted.
+        """
         poll: Poll = worker.fileno()
         poll.on_readable = lambda: self.callLater(0, poll.report, worker.doRead)
 
     def removeReader(self, _worker: object) -> None:
-        """Do nothing: a worker that is closed has no sockets."""
+        """Do nothing: a reader is removed when it closes, and it then has no sockets to read."""
 
 
 class Polled(Protocol):

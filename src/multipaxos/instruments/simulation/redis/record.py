@@ -1,4 +1,4 @@
-"""What the Redis clients of a simulation have sent and received. The ``judge`` checks it later."""
+"""A record of what the Redis clients of a simulation sent and received, to be checked later."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -161,7 +161,8 @@ class RedisRun:
         """
         Tell the receiving server that *envelope* has arrived.
 
-        If the message may contain a snapshot, record that fact for the judge.
+        If the message may contain a snapshot (a full copy of the data), record that fact for the
+        final checks. A server that catches up from a snapshot skips published messages.
         """
         self._excuses.has_snapshots |= isinstance(envelope.message, CatchUp | SnapshotPart)
         if node := self._ports[envelope.receiver].node:
@@ -198,7 +199,7 @@ class RedisRun:
     # -- the clients -------------------------------------------------------------------------------
 
     def start(self, requests: Sequence[Request]) -> None:
-        """Start the proxies, and schedule the *requests*, which are visits."""
+        """Start the proxies, and schedule the *requests*. Each of them is a :class:`Visit`."""
         visits = cast("Sequence[Visit]", requests)
         time, plant = self._cluster.time, partial(self._plant, is_proxy=True)
         for name in PROXIES if any(visit.is_proxied for visit in visits) else ():

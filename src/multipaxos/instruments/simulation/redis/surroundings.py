@@ -43,7 +43,7 @@ USERS: Mapping[str, User] = {
 }
 """The simulated users. Their passwords are not hashed, because hashing is slow on purpose."""
 WITH_USERS, WITH_AUDIT = 0.3, 0.2
-"""The share of runs whose servers have users, and the share whose servers keep an audit log."""
+"""The probabilities that the servers of a run have users, and that they keep an audit log."""
 
 
 class RunSurroundings:

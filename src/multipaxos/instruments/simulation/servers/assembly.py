@@ -98,9 +98,12 @@ class ClusterAssembly(ABC):
         The *founders* (by default, all servers) are listed in every server's configuration. Any
         other server knows only the founders and itself, and may be added as a member later.
 
-        If *founded* is true, link 0 is already on the founders' disks. The state machine's version
-        is then *first_version*, by default the newest. If *inherited* is true as well, link 0 looks
-        as if an older release had written it, so the chain does not know its members yet.
+        If *founded* is true, the first log entry (link 0) is already on the founders' disks. Two
+        more options then apply:
+
+        - *first_version* is the version of the command set to start with, by default the newest.
+        - If *inherited* is true, link 0 looks as if an older release had written it, so the log
+          does not record the cluster's members yet.
 
         Servers use *replica_class* and *settings*, unless *equipment* gives them a class and
         settings of their own.

@@ -31,7 +31,7 @@ class TagWatch:
         self._began = began
 
     def sent(self, envelope: Envelope) -> None:
-        """Note the tag of the link in an Accept."""
+        """If *envelope* asks a server to accept a log entry, note that entry's tag (short id)."""
         if isinstance(envelope.message, Accept | AcceptEarly):
             self._note(envelope.message.value)
 

@@ -45,7 +45,11 @@ from multipaxos.speed.pipelining import Pipelining
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Process:
-    """The parts from which a new process of *server* builds its driver and its request handling."""
+    """
+    The parts from which a new process of *server* builds its driver and its request handling.
+
+    The *driver* is the object that saves, sends and sets timers for the consensus protocol.
+    """
 
     server: SimulatedServer
     replica: BaseReplicatedValue
@@ -72,7 +76,7 @@ class Processes(ClusterAssembly):
         """
         Three switches, all off by default.
 
-        *expects_stray_chains* allows servers to found a second, unrelated chain.
+        *expects_stray_chains* allows servers to create a second, unrelated replicated log.
 
         *has_real_requests* makes clients' requests pass through the code that handles them in a
         real server. Otherwise they go straight to the driver, as hand-written scenarios expect.
@@ -169,7 +173,7 @@ class Processes(ClusterAssembly):
         return [uid for uid, server in self.servers.items() if server.is_enabled]
 
     def chain_of(self, server: SimulatedServer) -> Chain:
-        """Return the chain that the running *server* has, or is about to found."""
+        """Return the replicated log that the running *server* has, or is about to create."""
         return self.chains.of(server.uid, server.replica.chain_id)
 
     def trusting(self) -> list[PeerID]:
@@ -259,7 +263,11 @@ class Processes(ClusterAssembly):
         """
         Build the driver for *process*, and return the function that starts the driver.
 
-        If :attr:`has_real_requests` is true, also build a real server's request handling.
+        The *driver* is the object that acts for the consensus protocol: it saves to disk, sends
+        messages and sets timers.
+
+        If :attr:`has_real_requests` is true, also build the object with which a real server takes
+        clients' requests and passes them to the driver.
         """
         server = process.server
         host = Host(

@@ -77,7 +77,7 @@ class SimulatedServer:
     backup: Backup | None = None
     """During a restore, the backup from which this server must create the new cluster."""
     driver: Driver | None = None
-    """The driver of the running process; None while the server is down."""
+    """The object that saves and sends for the running process; None while the server is down."""
     requests: SimulatedRequests | None = None
     """
     The real server code that takes clients' requests and passes them to the driver.
@@ -112,7 +112,7 @@ class SimulatedServer:
 
     @property
     def replica(self) -> BaseReplicatedValue:
-        """The protocol object. The server must be up."""
+        """The object that runs the consensus protocol. The server must be up."""
         assert self.driver is not None, f"{self.uid} is down"
         return self.driver.replica
 

@@ -1,4 +1,4 @@
-"""The stage, a cluster controlled by a script, and the code that all its commands share."""
+"""The base class of the *stage*, which is a simulated cluster that a script controls."""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress

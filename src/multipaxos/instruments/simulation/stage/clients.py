@@ -17,7 +17,13 @@ class ClientCommands(StageBase):
     """
 
     def propose(self, rest: str) -> None:
-        """``propose A x``: a new client asks A; ``propose A x as ann/1``: under this request id."""
+        """
+        ``propose A x``, ``propose A x as ann/1``: a client asks server A to store the value x.
+
+        The first form sends the request from a new client. The second form sends it as request
+        number 1 of the client named "ann". If the script has used that request id before, the
+        earlier request is sent again.
+        """
         words = rest.split()
         match words:
             case [uid, value]:
@@ -28,11 +34,16 @@ class ClientCommands(StageBase):
                 raise BadCommandError("write: propose SERVER VALUE, or: ... as CLIENT/SEQUENCE")
 
     def read(self, rest: str) -> None:
-        """``read A``: a new client asks A for the value."""
+        """``read A``: a new client asks server A for the stored value."""
         self._ask(rest, ("GET",), None)
 
     def ask(self, rest: str) -> None:
-        """``ask A INCR n``: a new client asks A for a command; ``ask A INCR n as ann/1``."""
+        """
+        ``ask A INCR n``, ``ask A INCR n as ann/1``: a client sends ``INCR n`` to server A.
+
+        Any command of the state machine can take the place of ``INCR n``. The first form sends it
+        from a new client. The second form sends it as request number 1 of the client named "ann".
+        """
         request: str | None = None
         match rest.split():
             case [uid, name, *arguments, "as", request]:
@@ -44,15 +55,15 @@ class ClientCommands(StageBase):
         self._ask(uid, command, request)
 
     def add(self, rest: str) -> None:
-        """``add D``: let D be a member; ``add D at B``: ask B for that."""
+        """``add D``: add server D to the cluster; ``add D at B``: ask server B to do so."""
         self._change("ADD", rest, 1, "add D, or: add D at B")
 
     def remove(self, rest: str) -> None:
-        """``remove B``: remove member B; ``remove B at A``: ask A for that."""
+        """``remove B``: take B out of the cluster; ``remove B at A``: ask server A to do so."""
         self._change("REMOVE", rest, 1, "remove B, or: remove B at A")
 
     def replace(self, rest: str) -> None:
-        """``replace B E``: let E take the place of B; ``replace B E at A``: ask A for that."""
+        """``replace B E``: swap member B for server E; ``replace B E at A``: ask A to do so."""
         self._change("REPLACE", rest, 2, "replace B E, or: replace B E at A")
 
     def _ask(self, uid: str, command: Command, request: str | None) -> None:

@@ -21,13 +21,22 @@ class ExpectCommand(StageBase):
     """The script commands ``show``, which describes each server, and ``expect``."""
 
     def show(self, rest: str) -> None:
-        """``show``: each server's link, value, disk, and whether it trusts a lease of its own."""
+        """
+        ``show``: print each server's saved state, and whether it believes it holds the lease.
+
+        The lease in question is the leader's, which allows a server to answer reads by itself.
+        """
         self._no_more(rest)
         self._tell()
         self.lines.extend(describe_servers(self.cluster))
 
     def expect(self, rest: str) -> None:
-        """``expect chosen 1 x``, ``expect not promised B 2.A``: fail unless this holds."""
+        """
+        ``expect chosen 1 x``, ``expect not promised B 2.A``: fail the script if this is false.
+
+        The first example claims that the value x was chosen for log entry 1. The second claims that
+        the promise on server B's disk is not for the Paxos proposal 2.A.
+        """
         words = rest.split()
         is_wanted = words[:1] != ["not"]
         match words if is_wanted else words[1:]:

@@ -14,7 +14,16 @@ class MessageCommands(StageBase):
     """Delivers, drops, duplicates and delays messages; partitions and heals the network."""
 
     def deliver(self, rest: str) -> None:
-        """``deliver A->B Prepare, B->A *, #12``: each; ``deliver all``: until none is held."""
+        """
+        ``deliver A->B Prepare, B->A *, #12``, ``deliver all``: deliver these messages, in order.
+
+        A message is *held* while it waits for the script to deliver it. ``A->B Prepare`` means the
+        oldest held Prepare message from server A to server B. ``B->A *`` means all held messages
+        from B to A. ``#12`` means the message that has the number 12 in the trace.
+
+        ``deliver all`` goes on until no held message can be delivered, so it also delivers the
+        replies.
+        """
         if rest == "all":
             self._deliver_all()
             return
@@ -22,19 +31,30 @@ class MessageCommands(StageBase):
             self._deliver(envelope)
 
     def drop(self, rest: str) -> None:
-        """``drop A->C Prepare, #12``: lose it; ``drop all``: lose everything that is held."""
+        """
+        ``drop A->C Prepare, #12``: lose these messages; ``drop all``: lose all held messages.
+
+        A message is *held* while it waits for the script to deliver it. ``A->C Prepare`` means the
+        oldest held Prepare message from server A to server C. ``#12`` means the message that has
+        the number 12 in the trace.
+        """
         for envelope in (
             list(self.cluster.manual.held) if rest == "all" else self._select_each(rest)
         ):
             self.delivery.drop(envelope)
 
     def duplicate(self, rest: str) -> None:
-        """``duplicate A->B Accept, #12``: it will arrive once more."""
+        """
+        ``duplicate A->B Accept, #12``: copy each of these messages, so that it can arrive twice.
+
+        ``A->B Accept`` means the oldest Accept message from server A to server B that waits for the
+        script to deliver it. ``#12`` means the message that has the number 12 in the trace.
+        """
         for envelope in self._select_each(rest):
             self.delivery.duplicate(envelope)
 
     def delay(self, rest: str) -> None:
-        """``delay #12 500ms``: the message arrives 500 ms from now."""
+        """``delay #12 500ms``: make message number 12 of the trace arrive 500 ms from now."""
         selector, _, duration = rest.rpartition(" ")
         if not selector:
             raise BadCommandError("write: delay #12 500ms, or: delay A->B Accept 500ms")
@@ -43,20 +63,20 @@ class MessageCommands(StageBase):
             self.delivery.delay(envelope, seconds)
 
     def hold(self, rest: str) -> None:
-        """Hold all messages from now on, also those under way: a person delivers them."""
+        """Hold back all messages, including those under way, until the script delivers them."""
         self._no_more(rest)
         self.cluster.is_manual = True
         self.delivery.hold()
 
     def flow(self, rest: str) -> None:
-        """Let the network carry messages again, also those that are held."""
+        """Let the network deliver messages automatically, including those held back so far."""
         self._no_more(rest)
         self.cluster.is_manual = False
         for envelope in list(self.delivery.held):
             self.delivery.delay(envelope)
 
     def partition(self, rest: str) -> None:
-        """``partition A B | C D E``: nothing passes between the groups."""
+        """``partition A B | C D E``: let no message pass between these two groups of servers."""
         groups = [group.split() for group in rest.split("|")]
         seen: set[str] = set()
         for group in groups:
@@ -69,11 +89,11 @@ class MessageCommands(StageBase):
         self.cluster.partition(*groups)
 
     def block(self, rest: str) -> None:
-        """``block A->B``: nothing passes this way; the other way stays open."""
+        """``block A->B``: let no message pass from server A to server B; B can still reach A."""
         self.cluster.block(*self._pair(rest))
 
     def heal(self, rest: str) -> None:
-        """Let everything pass again."""
+        """Remove all partitions and blocks, so that all servers can reach each other again."""
         self._no_more(rest)
         self.cluster.heal()
 

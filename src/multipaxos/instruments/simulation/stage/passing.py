@@ -11,7 +11,7 @@ class TimeCommands(StageBase):
     """The commands that advance the time, fire timers and change the speed of clocks."""
 
     def advance(self, rest: str) -> None:
-        """``advance 3s``, ``advance 250ms``: what is due by then happens."""
+        """``advance 3s``, ``advance 250ms``: let that time pass, running whatever falls due."""
         time = self.cluster.time
         end = time.now + self._seconds(rest)
         while time.step(end):
@@ -19,21 +19,21 @@ class TimeCommands(StageBase):
         time.run_until(end)
 
     def steps(self, rest: str) -> None:
-        """Run the next scheduled actions, as in ``steps 40``."""
+        """Run the next scheduled actions (timers, message arrivals); ``steps 40`` runs 40."""
         for _ in range(self._count(rest, 0, STEPS_MAX, "the number of steps")):
             if not self.cluster.time.step():
                 raise BadCommandError("nothing is due any more: no timer runs, nothing is sent")
             self._step("steps 1")
 
     def after(self, rest: str) -> None:
-        """``after 12s propose B y``: schedule a command."""
+        """``after 12s propose B y``: run the script command ``propose B y`` 12 s from now."""
         duration, _, command = rest.partition(" ")
         if command.partition(" ")[0] not in self.commands:
             raise BadCommandError("write: after 12s COMMAND")
         self.cluster.time.call_later(self._seconds(duration), lambda: self._perform_later(command))
 
     def fire(self, rest: str) -> None:
-        """``fire A takeover``: this timer of A ends now."""
+        """``fire A takeover``: make the timer named "takeover" on server A expire now."""
         uid, _, name = rest.partition(" ")
         self._uid(uid)
         known = self.cluster.servers[uid].known_timers
@@ -46,7 +46,7 @@ class TimeCommands(StageBase):
             self.cluster.hurry(uid, Timer(name))
 
     def clock(self, rest: str) -> None:
-        """``clock B 1.03``: B's clock runs at this rate from now on."""
+        """``clock B 1.03``: make the clock of server B run at 1.03 times the true speed."""
         uid, _, text = rest.partition(" ")
         self._uid(uid)
         rate = self._number(text)

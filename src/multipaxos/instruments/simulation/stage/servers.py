@@ -11,7 +11,12 @@ class ServerCommands(StageBase):
     """Crashes, starts, pauses and stalls servers; fills and changes their disks."""
 
     def crash(self, rest: str) -> None:
-        """``crash B``: now; ``crash B before save``, ``crash B after save``: at its next save."""
+        """
+        ``crash B``, ``crash B before save``, ``crash B after save``: kill server B's process.
+
+        The first form kills it now. The other two wait until the server next saves its state to
+        disk, and kill it just before or just after that save.
+        """
         uid, _, when = rest.partition(" ")
         self._uid(uid)
         if not when:
@@ -22,15 +27,15 @@ class ServerCommands(StageBase):
             raise BadCommandError("write: crash B, crash B before save, or: ... after save")
 
     def restart(self, rest: str) -> None:
-        """``restart B``: from its disk."""
+        """``restart B``: start server B again, with the state that is saved on its disk."""
         self.cluster.restart(self._uid(rest))
 
     def wipe(self, rest: str) -> None:
-        """``wipe B``: it loses its state file; it must be down."""
+        """``wipe B``: delete the state file of server B, which must be down."""
         self.cluster.wipe(self._down(self._uid(rest)))
 
     def backup(self, rest: str) -> None:
-        """``backup B``: keep a copy of its state file."""
+        """``backup B``: keep a copy of the state file of server B, for a later ``restore B``."""
         uid = self._uid(rest)
         recent = self.cluster.servers[uid].disk.recent
         if not recent:
@@ -38,22 +43,26 @@ class ServerCommands(StageBase):
         self._copies[uid] = recent[-1]
 
     def restore(self, rest: str) -> None:
-        """``restore B``: put that copy back; it must be down."""
+        """``restore B``: put the file from ``backup B`` back on server B, which must be down."""
         uid = self._uid(rest)
         if uid not in self._copies:
             raise BadCommandError(f"there is no copy of the state file of {uid}: back it up first")
         self.cluster.put_back(self._down(uid), *self._copies[uid])
 
     def pause(self, rest: str) -> None:
-        """``pause A``: its events wait, its clock goes on."""
+        """``pause A``: freeze server A; its events are queued, and its clock keeps running."""
         self.cluster.pause(self._uid(rest))
 
     def resume(self, rest: str) -> None:
-        """``resume A``: it continues, starting with the queued events."""
+        """``resume A``: let the paused server A continue, starting with its queued events."""
         self.cluster.resume(self._uid(rest))
 
     def stall(self, rest: str) -> None:
-        """``stall A 12s at reading 2``: it stops for 12 s at its second clock reading."""
+        """
+        ``stall A 12s at reading 2``: pause server A for 12 s the second time it reads its clock.
+
+        The readings are counted from now. The pause can begin in the middle of an event.
+        """
         match rest.split():
             case [uid, duration, "at", "reading", count]:
                 self._uid(uid)
@@ -63,11 +72,11 @@ class ServerCommands(StageBase):
                 raise BadCommandError("write: stall SERVER 12s at reading 2")
 
     def disk_full(self, rest: str) -> None:
-        """``disk-full A``: the next save fails."""
+        """``disk-full A``: fill the disk of server A, so that its next save fails."""
         self.cluster.fill_disk(self._uid(rest))
 
     def disk_ok(self, rest: str) -> None:
-        """``disk-ok A``: saves succeed again."""
+        """``disk-ok A``: clear the faults of server A's disk, so that saves succeed again."""
         self.cluster.mend_disk(self._uid(rest))
 
     def _down(self, uid: PeerID) -> PeerID:

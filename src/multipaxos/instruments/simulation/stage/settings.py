@@ -29,7 +29,7 @@ class SettingCommands(StageBase):
     """The commands that change the setup. They must come before all other commands."""
 
     def servers(self, rest: str) -> None:
-        """Name the servers."""
+        """``servers A B C``: start the cluster with three servers, named A, B and C."""
         names = tuple(rest.split())
         if not names:
             raise BadCommandError("name at least one server, as in: servers A B C")
@@ -41,25 +41,34 @@ class SettingCommands(StageBase):
         self.setup.seed = self._count(rest, 0, SEED_MAX, "a seed")
 
     def master(self, rest: str) -> None:
-        """Let servers seek mastership."""
+        """Let the servers elect a leader, which is called the master."""
         self._no_more(rest)
         self.setup.master = True
 
     def with_(self, rest: str) -> None:
-        """``with fixed-order``: add these strategies; ``with package.module:Class`` of your own."""
+        """
+        ``with fixed-order``, ``with package.module:Class``: add these strategies to the servers.
+
+        A strategy is a mixin that adds one feature to the protocol. The first form names a built-in
+        strategy, and the second form names a class of your own.
+        """
         self._set_strategies(without=self.setup.without, extra=(*self.setup.extra, *rest.split()))
 
     def without(self, rest: str) -> None:
-        """``without brevity group-commit``: leave out these strategies."""
+        """``without brevity group-commit``: leave out these strategies (protocol features)."""
         self._set_strategies(without=(*self.setup.without, *rest.split()), extra=self.setup.extra)
 
     def bug(self, rest: str) -> None:
-        """``bug own-value``: make the servers wrong on purpose; a run goes on when it breaks."""
+        """
+        ``bug own-value``: plant the bug "own-value" in the servers, and run on past violations.
+
+        Without a planted bug, a script normally ends as soon as an invariant is violated.
+        """
         with as_bad_command(UnknownBugError):
             self.setup.bug = find_bug(rest).name
 
     def quorums(self, rest: str) -> None:
-        """``quorums 3 1``: require 3 promises and 1 acceptance."""
+        """``quorums 3 1``: make Paxos require promises from 3 servers, and acceptance by 1."""
         match rest.split():
             case [promises, acceptances]:
                 size = partial(self._count, least=1, most=SERVERS_MAX, what="a quorum's size")
@@ -68,7 +77,7 @@ class SettingCommands(StageBase):
                 raise BadCommandError("write: quorums PROMISES ACCEPTANCES")
 
     def newcomers(self, rest: str) -> None:
-        """``newcomers D E``: run spare servers that can be added later."""
+        """``newcomers D E``: run spare servers D and E, which can be added to the cluster later."""
         names = tuple(rest.split())
         _check_names((*self.setup.servers, *names))
         self.setup.newcomers = names
@@ -79,12 +88,16 @@ class SettingCommands(StageBase):
         self.setup.founded = False
 
     def automatic(self, rest: str) -> None:
-        """Let a network without faults deliver: ``advance`` then shows what happens by itself."""
+        """Deliver messages automatically and without faults, as ``advance`` lets time pass."""
         self._no_more(rest)
         self.setup.manual = False
 
     def faults(self, rest: str) -> None:
-        """``faults rough 20s``: inject random faults for 20 s, and deliver automatically."""
+        """
+        ``faults rough 20s``: inject "rough" random faults for 20 s; messages flow automatically.
+
+        "rough" is one of the fault levels in LEVELS. No message waits for the script to deliver it.
+        """
         match rest.split():
             case [level, duration] if level in LEVELS:
                 seconds = self._duration_up_to(duration)
@@ -109,13 +122,13 @@ class SettingCommands(StageBase):
         self.setup.clients = RunPlan(seed=0, clients=number, rate=often, seconds=seconds)
 
     def state(self, rest: str) -> None:
-        """Replicate another state than a register: ``state dictionary``."""
+        """``state dictionary``: replicate this kind of state instead of a single value."""
         with as_bad_command(UnknownMachineError):
             find_machine(rest)
         self.setup.state = rest
 
     def set(self, rest: str) -> None:
-        """Change a setting: ``set lease_seconds 10``."""
+        """``set lease_seconds 10``: give the servers' setting ``lease_seconds`` the value 10."""
         name, _, number = rest.partition(" ")
         if name not in Settings.__dataclass_fields__:
             raise BadCommandError(f"there is no setting {name!r}")

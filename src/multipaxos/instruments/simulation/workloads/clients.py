@@ -57,7 +57,7 @@ class SimulatedClient:
         self._asked = 0
         """The sequence number of the latest call."""
         self._heard_of = -1
-        """The highest link that an answer to this client has named."""
+        """The highest log index that an answer to this client has named."""
 
     def start(self) -> None:
         """Plan the first call."""

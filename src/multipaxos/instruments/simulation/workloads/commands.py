@@ -32,7 +32,7 @@ RECENT = 3
 """How many recently written values are kept as guesses for the expected value of a CAS command."""
 
 CONDITIONS = 0.2
-"""The share of a register's writes that are compare-and-sets."""
+"""The fraction of a register's writes that are compare-and-sets."""
 
 TEXT_KEYS = ("a", "b", "c")
 COUNTER_KEYS = ("n", "m")

@@ -33,7 +33,7 @@ class Excuses:
     has_faults: bool = False
     """Whether the run has faults. Clients that connect directly to a server may notice them."""
     has_snapshots: bool = False
-    """Whether a server may have caught up from a snapshot, which skips published messages."""
+    """Whether a server may have caught up by copying all data, which skips published messages."""
     impatient_proxy: str | None = None
     """The name of the proxy whose timeout is so short that its clients may see faults, if any."""
     may_drop: bool = False

@@ -28,12 +28,12 @@ class Followers:
     """Compares what followers have received with the states in a history."""
 
     def __init__(self, history: History, links_due: int) -> None:
-        """Demand that a follower that is still connected has heard of *links_due* links."""
+        """Keep *links_due*, the log index that each connected follower must have reached."""
         self._history, self._links_due = history, links_due
         self._strings_after = cache(self._find_strings)
 
     def check(self, call: RecordedCall) -> None:
-        """Check what the accepted *call* of MULTIPAXOS WATCH has led to."""
+        """Check the changes that a client received after its successful MULTIPAXOS WATCH *call*."""
         connection, database = call.connection, call.connection.route.database
         follower = f"the {shown_call(call)} of {connection.name}"
         first = int(call.requests[0][2])

@@ -271,8 +271,9 @@ class Ordering:
             older = place._replace(machine=first.at(place.machine.time))
             yield from self._copy.outcomes(call, older)
         if self._copy.wait_of(call):
-            # A blocking command need not reach the state machine until there is data. So it may
-            # time out as under the newest version, even if the cluster's version lacks its syntax.
+            # A blocking command need not reach the state machine until there is data. So a cluster
+            # whose version lacks the command's syntax may let it time out instead of refusing it.
+            # To allow for that, also try the newest version, for outcomes that write nothing.
             upgraded = self._copy.outcomes(call, self._history.upgraded(place))
             yield from (one for one in upgraded if not one.writes)
 

@@ -32,8 +32,8 @@ def check_quota(applied: Applied) -> None:
     model = applied.model
     for link in range(1, model.length):
         if model.machine_in(link).version < EIGHTH_VERSION:
-            # Skip this link: earlier versions of the state machine have other rules for the
-            # reserve.
+            # Skip this log entry: earlier versions of the state machine have other rules about how
+            # far a request may exceed the quota.
             continue
         after = model.prefix(link + 1)
         updates = updates_in(applied.votes.chosen[link].value)

@@ -70,6 +70,8 @@ class SingleCopy:
         Use the same *rules* and *users* as the servers.
 
         *wall_clocks* are the Unix times, in milliseconds, that a server's clock may show.
+        *has_usual_pages* says whether the servers store collections in tree nodes of the default
+        size.
         """
         self.rules, self._wall_clocks = rules, wall_clocks
         self.unknowable = PUBLISHING if has_usual_pages else PUBLISHING + BY_PAGES
@@ -190,7 +192,11 @@ class _Execution:
                 return self._command(words, self._route.resp)
 
     def _script(self, call: Words) -> Any:
-        """Do in Python what the Lua script in ``workloads.redis.scripts`` does for this *call*."""
+        """
+        Run the Redis commands in the arguments of the EVAL *call*, and return their replies.
+
+        This imitates in Python the Lua script in ``workloads.redis.scripts``.
+        """
         replies, names, last, is_string = [], [], b"", False
         for given in scripts.commands_in(call):
             is_conditional = given[0] == scripts.IF_STRING
@@ -262,9 +268,9 @@ class _Execution:
         # cluster's time (by which keys expire) is never ahead of the simulation's time.
         latest = max(machine.time, round(returned.seconds * SECOND))
         if not any(words[0].startswith(b"EVAL") for words in self.call.requests):
-            # The leader answers a read using its own clock, which may be ahead of the time recorded
-            # in the log. So allow times up to ``latest``. A read of a stream's idle times is an
-            # exception: it goes through the log, and sees exactly the time recorded there.
+            # A read of a stream's idle times goes through the log, and sees exactly the time
+            # recorded there. The leader answers other reads using its own clock, which may be ahead
+            # of that time. So for those reads, allow times up to ``latest``.
             return [] if tells_idle_times(read) else [latest]
         if knows_effects(machine):
             # A script sees exactly the time of its log entry.

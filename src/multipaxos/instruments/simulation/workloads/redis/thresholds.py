@@ -102,7 +102,7 @@ class Limit:
     value_bytes_max: int = VALUE_LIMIT_DEFAULT
     """The servers' setting for the largest size of a value."""
     share: float = 0.12
-    """The share of runs in which it is tight."""
+    """The fraction of runs in which this limit is set very low."""
 
 
 LIMITS: tuple[Limit, ...] = (

@@ -105,9 +105,9 @@ When the limit has passed, the client disconnects, even if it is still waiting f
 """
 LEAVING = 0.03
 """
-The share of visits whose client is impatient, and so disconnects after a time limit.
+The fraction of visits whose client is impatient, and so disconnects after a time limit.
 
-Visits that block or subscribe have higher shares, which :func:`draw_visits` sets.
+Visits that block or subscribe are impatient more often, as set in :func:`draw_visits`.
 """
 CHECKED_FOR_STALE_READS = (0.0, 0.0, 0.1)
 """
@@ -117,7 +117,7 @@ In that check, whenever the visit's client gets a reply, other clients read the 
 every server.
 """
 EXPIRING = (0.0, 0.1, 0.5)
-"""The choices for the share of visits that end by giving one of their keys an expiry."""
+"""The choices for the fraction of visits that end by giving one of their keys an expiry."""
 LIFETIMES_MILLISECONDS = (30, 300, 60_000, 60_000)
 FILLED = 0.1
 """The probability that a client first creates fresh data of the type that its command works on."""
@@ -200,14 +200,14 @@ class Visit(Request):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mix:
-    """A workload profile, selected with ``--focus``: which commands and visits are frequent."""
+    """A workload profile: which commands and visits are frequent. ``--focus`` selects one."""
 
     families: tuple[ModuleType, ...] = ()
     """The modules that declare the commands to generate. If empty, any command may be generated."""
     ways: tuple[str, ...] = ()
     """The kinds of visit that are made frequent: their weights get the largest of the EMPHASES."""
     proxied: tuple[float, ...] = (0.0, 0.4, 0.4, 1.0)
-    """The choices for the share of clients that use a proxy."""
+    """The choices for the fraction of clients that use a proxy."""
 
 
 MIXES: Mapping[str, Mix] = {
@@ -226,7 +226,7 @@ MIXES: Mapping[str, Mix] = {
     ),
     "proxy": Mix(ways=("wait", "publish", "subscribe"), proxied=(1.0,)),
 }
-"""Maps each value of ``--focus`` that simulates Redis clients to its workload profile."""
+"""The workload profiles for Redis clients, by their names in the command-line option --focus."""
 
 
 def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Visit]:
