@@ -58,6 +58,7 @@ SEEN_BEFORE = {
     ("lease-not-caught-up", None): 22,
     ("pop-for-nobody", None): 9,
     ("silent-gap", None): 5,
+    ("window-full-of-bids", None): 145,
     ("hearing-is-health", None): 2,
     ("slow-script-unchecked", None): 3,
     ("read-behind-the-time", None): 1,

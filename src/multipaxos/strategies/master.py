@@ -66,9 +66,7 @@ class MasterLease(BaseReplicatedValue):
     def next_link(self) -> Link | None:
         # If a link takes longer than a renewal's head start, the next renewal is always due. A
         # master that only renewed would keep its lease and answer no client.
-        # And only one bid is in flight, even if it has expired. The others may choose each bid of a
-        # master that no longer hears them, and would respect one lease after the other.
-        is_due = self.wanted and NewMaster not in map(type, self.links_in_flight())
+        is_due = self.wanted and not self._has_bid_in_flight()
         updates = super().next_link() if self._is_clients_turn or not is_due else None
         if updates is not None or not is_due:
             return updates
@@ -79,6 +77,11 @@ class MasterLease(BaseReplicatedValue):
             uid=self.uid, lease_seconds=self.settings.lease_seconds, bid=self.draw_name()
         )
         return self.bid
+
+    def _has_bid_in_flight(self) -> bool:
+        # An expired bid counts too. The others may choose each bid of a master that no longer hears
+        # them, and would then respect one lease after the other.
+        return NewMaster in map(type, self.links_in_flight())
 
     @override
     def start_round(self) -> None:

@@ -6,7 +6,8 @@ from composable_paxos import LOWEST, Prepare
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Link, Updates
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.instruments.bugs.bug import of_progress
+from multipaxos.instruments.bugs.bug import of_progress, with_redis_clients
+from multipaxos.strategies.master import MasterLease
 
 
 @of_progress("no-retransmission", plan={"faults": "rough"})
@@ -84,3 +85,28 @@ class WaitsForCompany(BaseReplicatedValue):
     def next_link(self) -> Link | None:
         link = super().next_link()
         return None if isinstance(link, Updates) and len(self.queue) == 1 else link
+
+
+@of_progress(
+    "window-full-of-bids",
+    master=True,
+    plan=with_redis_clients("collections", extra=("pipelining",), seconds=1.0),
+)
+class BidsAgainAndAgain(MasterLease):
+    """
+    Sends a new bid whenever the last one has expired.
+
+    Mistake: an expired bid is of no use to the master, but the others can still choose it. A master
+    that no longer hears them fills its window with bids, and they wait out a lease for each.
+
+    Rule: a failed holder may delay the others for one term of its lease, and no longer (Gray and
+    Cheriton, Leases, 1989, 2).
+
+    Met: in this project's release 0.6.0; and wherever a leader that can send but not receive keeps
+    its followers from electing another.
+    """
+
+    @override
+    def _has_bid_in_flight(self) -> bool:
+        """Leave out super(), which counts expired bids too."""
+        return self.bid in self.links_in_flight()

@@ -79,6 +79,7 @@ SUSPENDED: Mapping[str, tuple[str, ...]] = {
     "no-retransmission": ("retransmission", "network"),
     "backoff-in-step": ("backoff",),
     "batch-without-timer": ("request",),
+    "window-full-of-bids": ("bid", "propose-early"),
 }
 """
 The rules that each bug suspends, by the bug's name.

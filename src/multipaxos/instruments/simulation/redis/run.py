@@ -62,7 +62,7 @@ PROXIES = ("proxy-1", "proxy-2")
 LONG_TIMEOUT_SECONDS = 600.0
 SHORT_TIMEOUT_SECONDS = 0.2
 """The request timeout of the second proxy in a run with faults. Many faults outlast it."""
-SERVED_SECONDS_MAX = 20.0
+SERVED_SECONDS_MAX = 12.0
 """The time within which every client must be served once the faults have ended."""
 SILENCE_SECONDS_MAX = 8.0
 """The time that an isolated server needs to notice its isolation and disconnect its clients."""
