@@ -118,7 +118,7 @@ class Observer(Protocol):
         """Report that *timer* fired."""
 
     def answered(self, answer: Answer) -> None:
-        """Report an answer to a client."""
+        """Report that a client's request has been answered."""
 
     def halted(self, reason: str) -> None:
         """Report that the server has halted, and why."""

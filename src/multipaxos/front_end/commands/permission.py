@@ -1,9 +1,9 @@
 """
 Checks each action against its client's rights, before anything is done.
 
-For a command of the state machine, :mod:`multipaxos.front_end.rights` derives the needed rights
-from its declaration. For any other command, the command table lists the needed rights, and this
-module checks the keys that the command uses.
+For a command on the stored data, such as SET, :mod:`multipaxos.front_end.rights` derives the needed
+rights from the keys that the command reads and writes. For any other command, such as INFO or
+WATCH, the command table lists the needed rights, and this module checks the keys that it names.
 """
 
 import re

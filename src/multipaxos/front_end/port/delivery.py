@@ -37,7 +37,7 @@ class DeliveryQueue:
         """The unfinished jobs, each with the memory that it holds. The first may have begun."""
 
     def __bool__(self) -> bool:
-        """Tell whether a job is unfinished."""
+        """Tell whether the queue still has work to do."""
         return bool(self._jobs)
 
     def add(self, job: Steps[None], size: int = 0) -> None:

@@ -107,9 +107,8 @@ def size_of(state: State) -> int:
         if state.isascii():
             return len(state)
         if len(state) > ROUTINE_CHARACTERS:
-            # Deleting large values spends its time here, measuring them, so let the server
-            # interrupt the command here. Other commands can be interrupted whenever they report
-            # their estimated cost, but a deletion reports no cost.
+            # Measuring large values is the slow part of deleting them. This is the only point at
+            # which the server can interrupt such a deletion.
             end_if_abandoned()
         return len(state.encode(errors="surrogatepass"))
     if not isinstance(state, tuple):

@@ -75,8 +75,9 @@ def literal(text: str) -> str:
 
 
 def _signs(pattern: str) -> list[str]:
-    # If one bracket is never closed, then no later one is, so the rest is taken literally.
-    # Searching for the end of each bracket would take quadratic time.
+    """Split *pattern* into its elements: characters, wildcards and sets in brackets."""
+    # From the first "[" that is never closed, take the rest of the pattern literally. No later "["
+    # is closed either, and searching for a "]" after each of them would take quadratic time.
     found = _SIGN.findall(pattern)
     rest = found[-1][1] if found else ""
     return [sign for sign, _ in found if sign] + _LITERAL.findall(rest)

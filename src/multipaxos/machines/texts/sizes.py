@@ -115,8 +115,9 @@ def fits_message(content: Result, bytes_max: int) -> bool:
     characters = characters_of(content)
     if characters > bytes_max:
         return False
-    # characters_of() counts each item of a list as at least one character, so the product below is
-    # an upper bound on the size. That bound nearly always fits, which saves measuring exactly.
+    # No character and no short item of a list takes more than ITEM_BYTES_MAX bytes as JSON, and
+    # characters_of() counts both. So the product below is an upper bound on the size. That bound
+    # nearly always fits, which saves measuring exactly.
     return ITEM_BYTES_MAX * (characters + 1) <= bytes_max or bytes_of_content(content) <= bytes_max
 
 

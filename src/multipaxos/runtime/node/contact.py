@@ -95,7 +95,11 @@ class Contact:
         self._unrenewed_polls = 0
         """The number of polls since the master's lease was last renewed."""
         self._same_master_polls = 0
-        """The number of polls since a log entry last elected a master or renewed its lease."""
+        """
+        The number of polls since the last log entry that names a master.
+
+        Unlike ``_unrenewed_polls``, it is not reset by a renewal that needs no log entry.
+        """
         self._stalled_polls = 0
         """The number of polls in a row at which this server was behind and had not advanced."""
         self._named = replica.snapshot.master

@@ -152,6 +152,7 @@ class PeerMessenger:
         """
         self.callers = Callers(seconds, position)
         self.on_bulletin: Callable[[Bulletin], None] = lambda _: None
+        """Called with each bulletin, a signed notice such as "this server was removed"."""
         self.on_turned_away: Callable[[Refusal, SocketAddress], None] = lambda *_: None
         """
         Called with the reason and the source when a datagram is refused.

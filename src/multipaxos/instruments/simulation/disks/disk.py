@@ -238,7 +238,9 @@ class SimulatedDisk:
     def _keep(self, save: Save) -> None:
         before, self.state = self.state, save.state
         if before and before.birth != save.state.birth and before.founding == save.state.founding:
-            self.life += 1  # The server has taken a new identity, and so given up its votes.
+            # The server has dropped its Paxos promises and acceptances, and rejoins the cluster as
+            # if it had lost its disk. So this counts as a new life too.
+            self.life += 1
         self.history.extend(save.decided)
         self.saves += 1
         self.recent.append(Copy(save.state, self.file_saves + 1))
