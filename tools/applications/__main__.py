@@ -43,7 +43,8 @@ def main() -> int:
         help="instead, have the job queues fill the store and drain it, at a follower or a proxy",
     )
     options = parser.parse_args()
-    known = QUEUES if options.full else [*PROGRAMS]
+    # "make celery" runs Celery through a failover.
+    known = QUEUES if options.full else [name for name in PROGRAMS if name != "celery"]
     trial = partial(drain, has_proxy=options.full == "proxy") if options.full else fail_over
     names = options.program or known
     if unknown := [name for name in names if name not in known]:

@@ -52,6 +52,7 @@ class BaseValue:
         self._coalescer = self._coalescer_type(lanes)
         """Batches concurrent calls into shared requests."""
 
+    # The subclasses offer this method under the name "execute", which its docstring describes.
     async def _outcome_of(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
         """
         Run any *command*, and return an object that describes its outcome, even if it failed.

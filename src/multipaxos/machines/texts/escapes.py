@@ -44,10 +44,11 @@ def bytes_of(text: str) -> bytes:
     data = text.encode()
     if text.isascii() or BEGINNING not in data:
         return data
-    # Replace all escapes without a loop in Python. Decoding as Latin-1 and encoding as UTF-8 turns
-    # each byte from 0x80 on into two: \xc2 or \xc3, and then one that holds the low six bits. An
-    # escape ends with the same six bits as the original byte that it stands for. So in this doubled
-    # form, the escape's last byte is already right, and only the bytes before it must be replaced.
+    # Replace each escape (four bytes) by the byte that it stands for, without a loop in Python:
+    # 1. Double the data. Each byte from 0x80 on becomes \xc2 or \xc3, followed by its low six bits.
+    # 2. Turn each doubled escape into its doubled byte. Both end with the same six bits, so it is
+    #    enough to replace what comes before those bits.
+    # 3. Undo the doubling.
     twice = data.decode("latin-1").encode()
     twice = twice.replace(b"\xc3\xb4\xc2\x8f\xc2\xbf\xc2", b"\xc3")
     twice = twice.replace(b"\xc3\xb4\xc2\x8f\xc2\xbe\xc2", b"\xc2")
