@@ -17,7 +17,7 @@ from multipaxos.instruments.simulation.redis.judge.history import History, Place
 from multipaxos.instruments.simulation.redis.judge.shown import shown_call, shown_replies
 from multipaxos.instruments.simulation.redis.record import RecordedCall
 from multipaxos.machines.keyspace.databases import tagged
-from multipaxos.machines.texts import bytes_of, from_escaped
+from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.versions.conversions import told_by
 
 Strings = dict[bytes, bytes]
@@ -96,4 +96,4 @@ def _apply(changes: list[tuple[bytes, bytes]], strings: Strings) -> None:
         if (value := json.loads(text)) is None:
             strings.pop(key, None)
         else:
-            strings[key] = bytes_of(from_escaped(value))
+            strings[key] = bytes_of(value)
