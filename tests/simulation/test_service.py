@@ -17,6 +17,7 @@ from tests.simulation.test_focus import plan_of
 
 from multipaxos.chain.links import Outcome, Unknown
 from multipaxos.front_end.commands.interpreter import TABLE
+from multipaxos.front_end.commands.script_sources import SourceCache
 from multipaxos.front_end.port.proposals import Proposals
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.campaigns.shrink import Shrinking
@@ -32,6 +33,7 @@ from multipaxos.machines.commands.waits import Want
 from multipaxos.machines.keyed import COMMANDS, KeyedMachine
 from multipaxos.proxy.feed import Feed
 from multipaxos.proxy.session import ProxySession
+from multipaxos.runtime.node.node import Node
 
 pytestmark = pytest.mark.uncounted
 
@@ -140,7 +142,7 @@ MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
     "always the same page": (
         instead(tree, "bisect_right", lambda *_: 1),
         "collections",
-        2,
+        1,
         "I(11|18) ",
     ),
     "nobody is served": (instead(Want, "served", lambda *_: 0), "waiting", 0, "I(11|15|17) "),
@@ -149,7 +151,7 @@ MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
             ProxySession, "perform", lambda _, session, __: vars(session)["_connection"].abort()
         ),
         "proxy",
-        0,
+        2,
         "I18 .* is disconnected",
     ),
     "a follower misses deletions": (
@@ -157,6 +159,18 @@ MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
         "scripts",
         0,
         "I16 .* has a wrong value",
+    ),
+    "scripts are not cached": (
+        instead(SourceCache, "remember", lambda *_: None),
+        "scripts",
+        7,
+        "I18 .* NOSCRIPT",
+    ),
+    "every server calls itself the master": (
+        instead(Node, "role", lambda right, node: replace(right(node), master=None)),
+        "waiting",
+        0,
+        "I11 .* for ROLE",
     ),
     "a proxy drops its subscribers": (
         instead(Feed, "_answered", lose_messages),

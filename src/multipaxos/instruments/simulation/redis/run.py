@@ -31,6 +31,11 @@ from multipaxos.instruments.simulation.redis.connections import Endpoint
 from multipaxos.instruments.simulation.redis.judge.excuses import Excuses
 from multipaxos.instruments.simulation.redis.judge.history import History
 from multipaxos.instruments.simulation.redis.judge.quota import check_quota
+from multipaxos.instruments.simulation.redis.judge.reports import (
+    check_report,
+    report_of_subscribers,
+    reports_of_master,
+)
 from multipaxos.instruments.simulation.redis.judge.shown import shown_exchange
 from multipaxos.instruments.simulation.redis.judge.single_copy import SingleCopy
 from multipaxos.instruments.simulation.redis.judge.verdict import Verdict
@@ -43,11 +48,16 @@ from multipaxos.instruments.simulation.redis.surroundings import WALL_CLOCKS, Ru
 from multipaxos.instruments.simulation.redis.visitors import Visitors
 from multipaxos.instruments.simulation.servers.processes import Process
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
-from multipaxos.instruments.simulation.workloads.redis.thresholds import errors_of, has_usual_pages
+from multipaxos.instruments.simulation.workloads.redis.thresholds import (
+    SCRIPT_CACHE,
+    errors_of,
+    has_usual_pages,
+)
 from multipaxos.instruments.simulation.workloads.redis.visits import (
     LAST_WAITS,
     LAST_WRITES,
     Visit,
+    flushes_scripts,
     reading_all,
 )
 from multipaxos.instruments.simulation.workloads.schedule import Request
@@ -66,12 +76,12 @@ SERVED_SECONDS_MAX = 12.0
 """The time within which every client must be served once the faults have ended."""
 SILENCE_SECONDS_MAX = 8.0
 """The time that an isolated server needs to notice its isolation and disconnect its clients."""
-SETTLE_SECONDS = 2.0
+SETTLE_SECONDS = 4.0
 """
 The time that healthy servers are given to finish their work at the end of a run.
 
-They may have to serve blocked clients, or to put back an element that was popped for a client that
-has left.
+They may have to serve blocked clients, to put back an element that was popped for a client that has
+left, or to stop counting the subscribers of a server that has crashed.
 """
 POLL_SECONDS = 0.05
 NOTICE_SECONDS = 0.001
@@ -121,6 +131,7 @@ class RedisRun:
                 ),
                 *errors_of(["sessions_max"] if plan.sessions else []),
             ],
+            forgets_scripts=SCRIPT_CACHE in self.surroundings.thresholds,
             is_older=plan.first_version is not None,
         )
         cluster.build_service = self._build_node
@@ -206,6 +217,7 @@ class RedisRun:
             ports, is_impatient = self._ports.values(), name == self._excuses.impatient_proxy
             seconds = SHORT_TIMEOUT_SECONDS if is_impatient else LONG_TIMEOUT_SECONDS
             self._proxies.append(SimulatedProxy(name, time, ports, self._rng, seconds, plant))
+        self._excuses.forgets_scripts |= any(map(flushes_scripts, visits))
         for visit in visits:
             time.call_at(visit.at, partial(self._begin, visit))
 
@@ -277,6 +289,7 @@ class RedisRun:
            servers that are cut off and have not noticed it yet.
         2. Other clients push and publish, which must wake up the clients of step 1.
         3. Each server that is not cut off is asked for all its data.
+        4. Each such server, and each proxy, is asked about the master and the subscribers.
 
         Afterwards, check that the servers have counted the size of their data correctly, and have
         enforced the limit on that size.
@@ -297,6 +310,7 @@ class RedisRun:
         self._cluster.run_for(SILENCE_SECONDS_MAX if gone else SETTLE_SECONDS)
         self._await(self._is_quiet)
         self._orphan(gone)
+        self._check_reports([*serving, *self._proxies])
         self._recount()
         check_quota(self._applied)
 
@@ -342,6 +356,21 @@ class RedisRun:
             if connection.is_open
             for call in connection.calls[-1:]
         )
+
+    def _check_reports(self, endpoints: Sequence[Endpoint]) -> None:
+        """Check what the *endpoints*, which are servers and proxies, say about the cluster."""
+        for endpoint in endpoints:
+            # Before an upgrade is finished, a server may count only its own subscribers.
+            expected = {} if self._excuses.is_older else report_of_subscribers(self.record)
+            master = next((one.uid for one in self._cluster.live() if one.replica.lease), None)
+            if master and endpoint.name not in PROXIES:
+                address = self.surroundings.config.servers[master].client
+                expected |= reports_of_master(address, is_master=endpoint.name == master)
+            connection = self._visit(endpoint, "question", [(b"PING",), *expected])
+            self._await(partial(self._is_quiet, [connection]))
+            for call in connection.calls:
+                if call.requests[0] in expected and not self._excuses.for_error(call):
+                    check_report(call, expected)
 
     def _recount(self) -> None:
         """Check each server's running count of its data size by recounting (invariant I9)."""

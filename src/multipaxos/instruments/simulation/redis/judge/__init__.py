@@ -9,9 +9,11 @@ The replicated log already gives the order of all writes, so no search over orde
 2. ``single_copy`` says what a call would reply and write at a given place.
 3. ``order`` finds a place for each call, and ``watches`` adds the rules of WATCH.
 4. ``excuses`` knows which errors the simulation's faults and lowered limits explain.
+   ``script_caches`` says when NOSCRIPT is no excuse.
 5. ``consistency`` and ``quota`` check the states themselves, whatever the clients have seen.
 6. ``followers`` checks the changes of keys that MULTIPAXOS WATCH sends to its clients.
-7. ``verdict`` puts these together. It also checks subscribers, and calls that got no reply.
+7. ``reports`` checks what the servers say about the cluster once the faults have ended.
+8. ``verdict`` puts these together. It also checks subscribers, and calls that got no reply.
 
 The copy shares the commands' own code with the servers, but has no network, batches, threads, Lua
 or fast paths. It stores collections in tree nodes of the default size, even if the servers use

@@ -40,6 +40,8 @@ class Excuses:
     """Whether the run has set a limit so low that any connection may be closed for exceeding it."""
     of_limits: list[str] = field(default_factory=list)
     """Substrings of the errors that the run's lowered limits may cause."""
+    forgets_scripts: bool = False
+    """Whether a running server may forget a script, because of SCRIPT FLUSH or a small cache."""
     is_older: bool = False
     """Whether the cluster started the run with an older version of the command set."""
     forgotten_requests: set[RequestID] = field(default_factory=set)

@@ -27,6 +27,7 @@ from multipaxos.instruments.simulation.redis.judge.excuses import Excuses
 from multipaxos.instruments.simulation.redis.judge.followers import Followers
 from multipaxos.instruments.simulation.redis.judge.history import History
 from multipaxos.instruments.simulation.redis.judge.order import Ordering, UnclaimedPop
+from multipaxos.instruments.simulation.redis.judge.script_caches import check_script_caches
 from multipaxos.instruments.simulation.redis.judge.shown import (
     shown_call,
     shown_replies,
@@ -82,6 +83,7 @@ class Verdict:
         for connection in self.record.connections:
             self._check_connection(connection)
         self._check_followers()
+        check_script_caches(self.record.calls(), self.excuses)
         ordering = Ordering(self.history, self.copy, answered, indeterminate)
         try:
             self._check_pops([way.unclaimed for way in ordering.place_all()])

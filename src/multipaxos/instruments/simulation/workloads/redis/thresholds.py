@@ -14,6 +14,8 @@ from random import Random
 
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 
+SCRIPT_CACHE = "front_end.commands.script_sources.CACHED_BYTES_MAX"
+"""The size of the cache of scripts. If it is tight, EVALSHA may get NOSCRIPT at any time."""
 THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     "thresholds.LONG_WORDS": (4, 12),
     "thresholds.LONG_CHARACTERS": (130, 500),
@@ -58,7 +60,7 @@ THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     "front_end.commands.request_reader._RUN_MIN": (2,),
     "front_end.commands.resp.ITEMS_TOGETHER": (1, 3),
     "front_end.commands.resp.PIECE_CHARACTERS": (12, 120),
-    "front_end.commands.script_sources.CACHED_BYTES_MAX": (1000, 2000),
+    SCRIPT_CACHE: (1000, 2000),
     "front_end.commands.script_tasks.REPLY_WORD_BYTES": (8, 100),
     "runtime.serving.backups.PART_CHARACTERS": (100,),
     "front_end.port.budget.FREE_BYTES": (10,),

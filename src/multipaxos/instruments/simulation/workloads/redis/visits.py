@@ -143,7 +143,13 @@ database or limits.
 Clients send these values to test that servers treat them as ordinary data.
 """
 
-LAST_WAITS = (("subscribe", (b"PSUBSCRIBE", b"c*")), ("wait", (b"BLPOP", b"last", b"0")))
+COUNTED_CHANNEL = b"counted"
+"""The channel whose subscribers are counted at the end of a run. Nothing is published to it."""
+LAST_WAITS = (
+    ("subscribe", (b"PSUBSCRIBE", b"c*")),
+    ("subscribe", (b"SUBSCRIBE", COUNTED_CHANNEL)),
+    ("wait", (b"BLPOP", b"last", b"0")),
+)
 """
 The blocking and subscribing requests that are sent to each server and proxy after the simulation
 has stopped injecting faults. Each entry is a pair: the kind of visit, and the request.
@@ -263,6 +269,11 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
             is_proxied=rng.random() < proxied and way != "follow",
             user=rng.choice(("app", "app", "limited")),
         )
+
+
+def flushes_scripts(visit: Visit) -> bool:
+    """Tell whether *visit* sends SCRIPT FLUSH."""
+    return any(words[:2] == (b"SCRIPT", b"FLUSH") for words in chain(*visit.rounds))
 
 
 def reading_all(state: Entries, database: int) -> list[Words]:
