@@ -359,6 +359,23 @@ def test_a_script_follows_its_client_to_a_server_that_lacks_it(
     assert front.ask(f"EVALSHA {digest} 0").startswith("-NOSCRIPT")
 
 
+def test_a_script_is_found_although_the_proxys_server_lags(cluster: Cluster, front: Front) -> None:
+    """That server catches up before it says that it lacks the script."""
+    client = front.connect()
+    front.kill(cluster.master)
+    cluster.run(2)
+    assert front.used in cluster.followers
+    cluster.cut_off.add(front.used)
+    digest = cluster.connect(cluster.master).ask("SCRIPT", "LOAD", "return 7")
+
+    client.send(("EVALSHA", digest, "0"))
+    cluster.run()
+    cluster.cut_off.clear()
+    cluster.run(3)
+
+    assert client.read() == [7]
+
+
 def test_a_stopping_proxy_answers_what_is_under_way(cluster: Cluster, front: Front) -> None:
     """Even if that takes a failover."""
     writer, waiter = front.connect("INCR n"), front.connect("BLPOP q 0")

@@ -239,7 +239,7 @@ class Relay:
             case relayed.Question(number):
                 self._answer(number, Chosen(link=0, result=value_of(self._reply_to(message))))
             case relayed.Sources(number, digests):
-                self._answer(number, Chosen(link=0, result=self._sources(digests)))
+                self._send_sources(number, digests)
             case relayed.Changed(number, watched_at):
                 require(self._intake.caller.login.rights.refusal_of_names(watched_at, reads=True))
                 self._back_end.check_watched(watched_at, partial(self._answer, number))
@@ -484,6 +484,20 @@ class Relay:
                 return error
             case _:
                 raise RefusedError("ERR a proxy cannot ask this")
+
+    def _send_sources(self, number: int, digests: list[str]) -> None:
+        """Answer the proxy's call *number* with the sources of the scripts that have *digests*."""
+
+        def answer(outcome: Outcome | None = None) -> None:
+            if outcome is None or isinstance(outcome, Chosen):
+                outcome = Chosen(link=0, result=self._sources(digests))
+            self._answer(number, outcome)
+
+        if None in map(self._back_end.scripts.cache.get, digests):
+            # This server may lag behind the SCRIPT LOAD of a script that it lacks, so catch up.
+            self._node.requests.after_barrier(answer)
+        else:
+            answer()
 
     def _sources(self, digests: list[str]) -> Result:
         # A script may contain a secret. So give sources only to a user who may read all keys, and
