@@ -243,6 +243,8 @@ class RedisRun:
                 self._play(replace(visit, rounds=((request,),)), endpoint)
             case _ if visit.rounds:
                 self._play(visit, endpoint)
+                if visit.has_twin:
+                    self._play(visit, endpoints[(visit.server_draw + 1) % len(endpoints)])
 
     def _play(self, visit: Visit, endpoint: Endpoint) -> Connection:
         has_users = self.surroundings.users is not None

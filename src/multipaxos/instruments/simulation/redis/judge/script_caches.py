@@ -39,4 +39,6 @@ def _has_cached(earlier: RecordedCall, call: RecordedCall, excuses: Excuses) -> 
         return False
     if earlier.connection.route.endpoint == call.connection.route.endpoint:
         return not earlier.connection.is_orphaned
+    if call.connection.route.is_proxied and call.connection.route.user == "limited":
+        return False  # A proxy may fetch a script only for a user who may read all keys.
     return earlier.requests[0][0] == b"SCRIPT" and not (excuses.has_faults or excuses.has_snapshots)

@@ -68,7 +68,7 @@ WAYS: Mapping[str, float] = {
     "subscribe": 0.4,
     "follow": 0.4,
     "question": 1.5,
-    "filling": 0.3,
+    "filling": 2,
     "disturbance": 0.2,
     "upgrade": 0.2,
     "switch master": 0.08,
@@ -116,6 +116,8 @@ Each run picks one of these numbers as the probability that a visit is checked f
 In that check, whenever the visit's client gets a reply, other clients read the visit's keys at
 every server.
 """
+WITH_TWIN = (0.0, 0.1, 0.3)
+"""The choices for the fraction of visits that two clients make at the same time."""
 EXPIRING = (0.0, 0.1, 0.5)
 """The choices for the fraction of visits that end by giving one of their keys an expiry."""
 LIFETIMES_MILLISECONDS = (30, 300, 60_000, 60_000)
@@ -187,6 +189,8 @@ class Visit(Request):
     send the command to every server. This exposes a server that returns an older state than the
     visit's client has already seen.
     """
+    has_twin: bool = False
+    """Whether a second client races this one, with the same visit at another server or proxy."""
     database: int = 0
     resp: int = 2
     is_proxied: bool = False
@@ -246,6 +250,7 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
     databases = rng.choice(((0,), (0,), (0, 0, 1), (1, 15)))
     proxied, told = rng.choice(mix.proxied), rng.choice(CHECKED_FOR_STALE_READS)
     expiring = max(EXPIRING) if lifetimes in mix.families else rng.choice(EXPIRING)
+    with_twin = rng.choice(WITH_TWIN)
     visitor = _Visitor(rng, mix, has_usual_pages=has_usual_pages(seed))
     for request in requests:
         way = _weighted(rng, ways)
@@ -264,6 +269,7 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
             rounds=rounds,
             news=visitor.news_of([*chain(*rounds)]) if is_checked else (),
             pause_seconds=0.0 if way in ("poll", "question") else rng.choice(PAUSES_SECONDS),
+            has_twin=way in _ON_KEYS and rng.random() < with_twin,
             database=rng.choice(databases),
             resp=rng.choice((2, 2, 3)),
             is_proxied=rng.random() < proxied and way != "follow",
@@ -345,7 +351,7 @@ class _Visitor(Drawing):
             case "disturbance":
                 return [draw_questions(self, DISTURBANCES)[:1]]
             case "filling":
-                return [declared.FILLINGS]
+                return [declared.fillings_for(rng.choice(declared.FILLINGS)[0].decode())]
             case _:
                 return []
 
