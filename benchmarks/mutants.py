@@ -5,7 +5,7 @@ Cosmic Ray makes the mutants. Each meets the tests that run its line, and a shor
 this happens in a copy of the checkout, and a run that was interrupted resumes where it stopped.
 
 A campaign with Redis clients is too slow to repeat for each mutant of the service. So these mutants
-are planted all at once, and a run that fails is repeated with half of them until it fails with only
+are planted in groups, and a run that fails is repeated with half of them until it fails with only
 one. One mutant may hide another, so the number of kills is a lower bound.
 """
 
@@ -53,6 +53,8 @@ CAMPAIGN_SECONDS_MAX = 60
 SERVICE_RUNS = 60
 """The length of the plain campaign whose runs with Redis clients meet the service's mutants."""
 SERVICE_RUN_SECONDS_MAX = 40
+GROUP_SIZE = 10
+"""How many mutants share a campaign. In a larger group, one often switches off another's code."""
 
 console = Console(markup=False, highlight=False, soft_wrap=True)
 
@@ -417,11 +419,13 @@ def fates(
             alive.append(mutant)
         else:
             yield mutant, "its code is gone"
-    for mutant, fate in fates_in_campaign(alive) if part.needs_redis_clients else ():
-        alive.remove(mutant)
-        yield mutant, fate
-    for mutant in alive:
-        yield mutant, judge(part, mutant, survey_of(part)) if runs_tests else SURVIVED
+    for first in range(0, len(alive), GROUP_SIZE):
+        group = alive[first : first + GROUP_SIZE]
+        for mutant, fate in fates_in_campaign(group) if part.needs_redis_clients else ():
+            group.remove(mutant)
+            yield mutant, fate
+        for mutant in group:
+            yield mutant, judge(part, mutant, survey_of(part)) if runs_tests else SURVIVED
 
 
 def save(mutants: Sequence[Mutant], path: Path) -> None:

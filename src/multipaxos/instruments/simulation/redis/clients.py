@@ -1,5 +1,6 @@
 """Simulated Redis clients. Each speaks RESP to one server or proxy, and never retries."""
 
+import json
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from random import Random
@@ -7,11 +8,14 @@ from typing import Any
 
 import hiredis
 
+from multipaxos.front_end.commands.resp import Encoding
 from multipaxos.instruments.simulation.clock import VirtualTime
 from multipaxos.instruments.simulation.redis.connections import DISTANCES, Endpoint, Pipe
 from multipaxos.instruments.simulation.redis.record import Connection, Record, RecordedCall
-from multipaxos.instruments.simulation.redis.replies import Reader, Typed
+from multipaxos.instruments.simulation.redis.replies import Reader, Typed, parsed
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.instruments.simulation.workloads.redis.visits import PROPOSE
+from multipaxos.machines.json_values import result_from_plain
 
 SLOW_READERS = 0.1
 """The fraction of clients that read so slowly that the server's buffer for them fills."""
@@ -100,12 +104,19 @@ class RedisClient:
 
     def _take(self, reply: object) -> None:
         call = self._open[0]
-        call.replies.append(reply)
+        is_of_library = call.requests[0][:2] == PROPOSE and isinstance(reply, list)
+        call.replies.append(_from_json(reply) if is_of_library else reply)
         if len(call.replies) == len(call.requests):
             call.returned = self._record.now()
             self._open.popleft()
             if not self._open:
                 self._then()
+
+
+def _from_json(reply: Any) -> Any:
+    """Convert the *reply* to MULTIPAXOS PROPOSE, a log index and JSON, to an ordinary reply."""
+    _, text = reply
+    return parsed(Encoding(2).result(result_from_plain(json.loads(text))))
 
 
 def _quoted(word: bytes) -> bytes:

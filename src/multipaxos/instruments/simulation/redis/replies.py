@@ -87,3 +87,10 @@ class Reader:
         if sign in b":-":
             return int(line) if sign == b":" else Exception(line.decode(errors="replace")), end
         return Typed(sign, line), end
+
+
+def parsed(encoded: bytes) -> Any:
+    """Return the one complete reply in *encoded*."""
+    reader = Reader()
+    reader.feed(encoded)
+    return reader.gets()

@@ -3,22 +3,24 @@ Checks that different Redis commands give a consistent picture of the same key.
 
 The other checks compare the servers with a single copy of the data. That copy runs the same code
 for each command as the servers do, so the comparison cannot reveal a bug in a command. This module
-looks for such bugs with two rules:
+looks for such bugs with three rules:
 
 - After a write, the whole value of the changed key is read. Other read commands must agree with
   that value. For example, LLEN must agree with ``LRANGE 0 -1``.
+- If a write replies with a count, the size of its key must agree. For example, SADD must make a set
+  larger by the number that it returns.
 - A key that has changed must be reported as written, or WATCH would miss the change.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
 
 from multipaxos.instruments.invariants.names import LINEARIZABLE
 from multipaxos.instruments.invariants.shown import shown_command, shown_result
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.redis.judge.history import History, Place, Step
-from multipaxos.machines.keyspace.databases import entries_of, split_name, tagged
+from multipaxos.machines.keyspace.databases import entries_of, split_name, tagged, untagged
 from multipaxos.machines.keyspace.entries import expiry_of, text_at
 from multipaxos.machines.texts import bytes_of
 
@@ -26,6 +28,18 @@ Read: TypeAlias = Callable[..., Any]
 """A function that runs a read command on a fixed key. ``read("LINDEX", 0)`` is ``LINDEX key 0``."""
 Predictions: TypeAlias = Iterator[tuple[tuple[object, ...], object]]
 """An iterator of (read command, expected result) pairs. Each command is written without its key."""
+
+_SIZE_READS = {"list": "LLEN", "hash": "HLEN", "set": "SCARD", "zset": "ZCARD", "stream": "XLEN"}
+"""The command that returns the size of each type of collection."""
+_COUNTING_ADDED = ("SADD", "HSET", "HSETNX")
+_COUNTING_REMOVED = (
+    *("SREM", "HDEL", "LREM", "XDEL", "XTRIM"),
+    *("ZREM", "ZREMRANGEBYRANK", "ZREMRANGEBYSCORE", "ZREMRANGEBYLEX"),
+)
+_COUNTING_ALL = (
+    *("LPUSH", "RPUSH", "LPUSHX", "RPUSHX", "SINTERSTORE", "SUNIONSTORE", "SDIFFSTORE"),
+    *("ZINTERSTORE", "ZUNIONSTORE", "ZDIFFSTORE", "ZRANGESTORE", "GEOSEARCHSTORE"),
+)
 
 
 def check_consistency(history: History) -> None:
@@ -39,6 +53,29 @@ def check_consistency(history: History) -> None:
         for name in after.machine.keys(step.command) if step.command else ():
             if _content(after, name) not in (None, _content(before, name)):
                 _check_key(step, after, name, rng)
+        if isinstance(step.result, int):
+            _check_count(before, step, after)
+
+
+def _check_count(before: Place, step: Step, after: Place) -> None:
+    """Check that the count which *step* has returned agrees with the size of its first key."""
+    verb = step.command[0]
+    if verb not in (*_COUNTING_ADDED, *_COUNTING_REMOVED, *_COUNTING_ALL):
+        return
+    key, database = step.command[1], untagged(step.command)[1]
+    old, new = (_size(place, key, database) for place in (before, after))
+    count = new if verb in _COUNTING_ALL else new - old if verb in _COUNTING_ADDED else old - new
+    if step.result != count:
+        wrong = f"returns {step.result}, and changes the size of its key from {old} to {new}"
+        raise InvariantViolation(LINEARIZABLE, step.link, f"{shown_command(step.command)} {wrong}")
+
+
+def _size(place: Place, key: str, database: int) -> int:
+    """Return how many elements the collection at *key* has; 0 if the key holds no collection."""
+    kind = place.after(tagged(("TYPE", key), database))[1]
+    if kind not in _SIZE_READS:
+        return 0
+    return cast("int", place.after(tagged((_SIZE_READS[kind], key), database))[1])
 
 
 def _content(place: Place, name: str) -> object:
@@ -96,6 +133,7 @@ def _of_list(read: Read, rng: Random) -> Predictions:
     yield ("LRANGE", start, stop), some
     yield ("LINDEX", start), some[0]
     yield ("LPOS", some[0]), elements.index(some[0])
+    yield ("LPOS", some[0], "RANK", -1), len(elements) - 1 - elements[::-1].index(some[0])
 
 
 def _of_hash(read: Read, rng: Random) -> Predictions:
@@ -106,6 +144,8 @@ def _of_hash(read: Read, rng: Random) -> Predictions:
     yield ("HKEYS",), tuple(values)
     yield ("HVALS",), tuple(values.values())
     yield ("HGET", field), values[field]
+    yield ("HMGET", field, "no field"), (values[field], None)
+    yield ("HSTRLEN", field), len(bytes_of(values[field]))
 
 
 def _of_set(read: Read, rng: Random) -> Predictions:
@@ -125,8 +165,10 @@ def _of_sorted_set(read: Read, rng: Random) -> Predictions:
     yield ("ZRANGE", start, stop), some
     yield ("ZREVRANGE", 0, -1), members[::-1]
     yield ("ZRANK", some[0]), members.index(some[0])
+    yield ("ZREVRANK", some[0]), members[::-1].index(some[0])
     yield ("ZSCORE", some[0]), low
     yield ("ZRANGEBYSCORE", low, high), between
+    yield ("ZREVRANGEBYSCORE", high, low), between[::-1]
     yield ("ZCOUNT", f"({low}", high), sum(scores[one] != low for one in between)
 
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from multipaxos.chain.links import RequestID
 from multipaxos.instruments.simulation.redis.record import Connection, RecordedCall
+from multipaxos.instruments.simulation.workloads.redis.visits import FOLLOW
 from multipaxos.machines.state_machine import Command
 
 OF_FAULTS = ("CLUSTERDOWN", "UNKNOWN", "REFUSED busy")
@@ -55,9 +56,9 @@ class Excuses:
         parts = (*self.of_limits, *(OF_UPGRADE if self.is_older else ()))
         # NOPERM is excused only for SELECT, subscriptions and MULTIPAXOS WATCH. For any other
         # command, the model of a single Redis (``SingleCopy``) predicts whether it is permitted.
-        may_lack_right = call.connection.route.user == "limited" and call.requests[0][0].endswith(
-            (b"SELECT", b"SUBSCRIBE", b"MULTIPAXOS")
-        )
+        words = call.requests[0]
+        is_unpredicted = words[0].endswith((b"SELECT", b"SUBSCRIBE")) or words[:2] == FOLLOW
+        may_lack_right = is_unpredicted and call.connection.route.user == "limited"
         # Excuse a syntax error in a transaction if the cluster began with an older version of the
         # command set. That version refuses the whole transaction if one command uses newer syntax.
         may_be_too_new = self.is_older and call.is_transaction

@@ -36,7 +36,7 @@ def reports_of_master(master: Address, *, is_master: bool) -> Expected:
 
 
 def report_of_subscribers(record: Record) -> Expected:
-    """Return how many subscribers each server and proxy must count for COUNTED_CHANNEL."""
+    """Return what each server and proxy must say about the subscribers of COUNTED_CHANNEL."""
     subscribers = [
         call.connection
         for call in record.calls()
@@ -45,7 +45,10 @@ def report_of_subscribers(record: Record) -> Expected:
     # The subscribers of a server that is partly cut off may be counted or not.
     certain = sum(not connection.is_orphaned for connection in subscribers)
     count = range(certain, len(subscribers) + 1)
-    return {(b"PUBSUB", b"NUMSUB", COUNTED_CHANNEL): [COUNTED_CHANNEL, count]}
+    return {
+        (b"PUBSUB", b"NUMSUB", COUNTED_CHANNEL): [COUNTED_CHANNEL, count],
+        (b"PUBSUB", b"CHANNELS", COUNTED_CHANNEL): [COUNTED_CHANNEL] if certain else list,
+    }
 
 
 def check_report(call: RecordedCall, expected: Expected) -> None:

@@ -16,7 +16,7 @@ from multipaxos.front_end.commands.resp import Encoding
 from multipaxos.front_end.rights import Rights
 from multipaxos.instruments.simulation.redis.judge.history import Place, needs_caller
 from multipaxos.instruments.simulation.redis.record import RecordedCall, Route
-from multipaxos.instruments.simulation.redis.replies import Reader, Typed
+from multipaxos.instruments.simulation.redis.replies import Typed, parsed
 from multipaxos.instruments.simulation.workloads.redis import scripts
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
 from multipaxos.machines.commands.stream_reports import tells_idle_times
@@ -176,7 +176,7 @@ class _Execution:
         command = self.copy.parse((b"EXISTS", *keys), self._route.database)
         return None if isinstance(command, Failure) else self._refusal_of(command)
 
-    def _reply_to(self, words: Words) -> Any:
+    def _reply_to(self, words: Words) -> Any:  # noqa: PLR0911 - a case for each kind
         match words:
             case (b"SELECT" | b"AUTH", *_):
                 return OK
@@ -186,6 +186,8 @@ class _Execution:
                 return message
             case (b"SCRIPT", b"LOAD", source):
                 return scripts.BY_FIRST_ARGUMENT[source].digest
+            case (b"MULTIPAXOS", b"PROPOSE", _client, _sequence, _since, *command):
+                return self._command(tuple(command), resp=2, is_bare=True)
             case _ if words[0].startswith(b"EVAL"):
                 return self._refusal_of_keys(scripts.keys_of(words)) or self._script(words)
             case _:
@@ -225,11 +227,15 @@ class _Execution:
         is_rounded = isinstance(reply, int) and reply not in LUA_NUMBERS
         return range(-(2**63), 2**63) if is_rounded else reply
 
-    def _command(self, words: Words, resp: int) -> Any:
-        """Run one command, and return the expected reply in RESP version *resp*."""
+    def _command(self, words: Words, resp: int, *, is_bare: bool = False) -> Any:
+        """
+        Run one command, and return the expected reply in RESP version *resp*.
+
+        If *is_bare*, the reply lacks the types that are special to the command, such as maps.
+        """
         rules, undated = self.copy.rules, self.copy.parse(words, self._route.database)
         if isinstance(undated, Failure):
-            return _read(Encoding(resp).result(undated))
+            return parsed(Encoding(resp).result(undated))
         command = rules.machine.dated(undated, self.wall_clock)
         self.has_used_wall_clock |= command != rules.machine.dated(undated, 1)
         if refusal := self._refusal_of(command):
@@ -244,7 +250,8 @@ class _Execution:
             self.writes.append(command)
 
         def reply_of(result: Result) -> Any:
-            return _read(rules.encoding_of(command, Encoding(resp)).result(result))
+            encoding = Encoding(resp) if is_bare else rules.encoding_of(command, Encoding(resp))
+            return parsed(encoding.result(result))
 
         reply = reply_of(result)
         if command[0] in self.copy.unknowable and not isinstance(result, Failure | None):
@@ -315,9 +322,3 @@ def _spanning(reply: Any, other: Any) -> Any:
             return Typed(reply.sign, _spanning(reply.content, other.content))
         case _:
             return reply
-
-
-def _read(encoded: bytes) -> Any:
-    reader = Reader()
-    reader.feed(encoded)
-    return reader.gets()

@@ -36,7 +36,7 @@ from multipaxos.instruments.simulation.redis.judge.shown import (
 from multipaxos.instruments.simulation.redis.judge.single_copy import OK, SingleCopy
 from multipaxos.instruments.simulation.redis.record import Connection, Record, RecordedCall
 from multipaxos.instruments.simulation.redis.replies import Typed
-from multipaxos.instruments.simulation.workloads.redis.visits import FOLLOW
+from multipaxos.instruments.simulation.workloads.redis.visits import FOLLOW, PROPOSE
 from multipaxos.machines.texts import bytes_of
 
 NILS = None, Typed(b"*", None), Typed(b"_", b"")
@@ -104,7 +104,8 @@ class Verdict:
         """
         answered, indeterminate = [], []
         for call in self.record.calls():
-            if call.requests[0][0].endswith((b"SUBSCRIBE", b"HELLO", b"MULTIPAXOS")):
+            words = call.requests[0]
+            if words[0].endswith((b"SUBSCRIBE", b"HELLO")) or words[:2] == FOLLOW:
                 continue
             error = self.excuses.for_error(call)
             if call.returned is None or (error and error.startswith("UNKNOWN")):
@@ -209,6 +210,9 @@ class Verdict:
 
     def _may_still_wait(self, call: RecordedCall) -> bool:
         """Tell whether *call* may still be blocked: it has a long timeout and no data yet."""
+        if call.requests[0][:2] == PROPOSE:
+            # A server that is cut off keeps such a request, since its client retries elsewhere.
+            return call.connection.is_orphaned
         if not self.copy.may_outlast_run(call):
             return False
         places = self.history.places[self.history.end_of(call.called.links - 1) :]

@@ -33,6 +33,7 @@ THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     "chain.watches.FOLLOWED_KEYS_MAX": (1, 4),
     "chain.long_links.KEPT_MESSAGES_MAX": (1, 3),
     "strategies.expiry.REMOVED_TOGETHER": (1, 2),
+    "strategies.expiry.MOMENT_SECONDS": (0.1,),
     "strategies.expiry.FOLLOWED_AT_ONCE": (0,),
     "machines.pipelines.PIPELINE_COMMANDS_MAX": (2, 4),
     "machines.pipelines.PIPELINE_CHARACTERS_MAX": (30, 200),

@@ -59,6 +59,7 @@ WAYS: Mapping[str, float] = {
     "series": 2,
     "poll": 2,
     "renew": 1,
+    "library": 2,
     "pipeline": 3,
     "transaction": 3,
     "watch": 4,
@@ -89,6 +90,8 @@ scales how often the family's commands are generated.
 CHANNELS, PATTERNS = (b"c1", b"c2"), (b"c*", b"?1")
 FOLLOW = b"MULTIPAXOS", b"WATCH"
 """The command with which a client follows the changes of keys. Only servers offer it."""
+PROPOSE = b"MULTIPAXOS", b"PROPOSE"
+"""The command in which our client library sends another command. Only servers offer it."""
 LINKS_BACK = (b"0", b"0", b"1", b"10")
 """
 The choices for how many entries of the replicated log a following client begins in the past.
@@ -272,7 +275,7 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
             has_twin=way in _ON_KEYS and rng.random() < with_twin,
             database=rng.choice(databases),
             resp=rng.choice((2, 2, 3)),
-            is_proxied=rng.random() < proxied and way != "follow",
+            is_proxied=rng.random() < proxied and way not in ("follow", "library"),
             user=rng.choice(("app", "app", "limited")),
         )
 
@@ -324,6 +327,10 @@ class _Visitor(Drawing):
             case "renew":
                 key = rng.choice(self._keys)
                 return [[(b"PSETEX", key, b"60000", self._new_value())] for _ in range(4)]
+            case "library":
+                client = b"library-%d" % rng.getrandbits(32)
+                numbered = enumerate(self._commands(3), 1)
+                return [[(*PROPOSE, client, b"%d" % at, b"0", *one)] for at, one in numbered]
             case "pipeline":
                 return [[self._step() for _ in range(rng.choice((2, 3, 8)))]]
             case "transaction":
