@@ -1,10 +1,10 @@
 """A record of what the Redis clients of a simulation sent and received, to be checked later."""
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any, NamedTuple
 
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
 
 
@@ -17,6 +17,8 @@ class Moment(NamedTuple):
     """The simulation's own time, from which the clocks of servers may deviate."""
     links: int
     """How many entries (links) of the replicated log had been committed by then."""
+    learned: int
+    """How many of those entries the most advanced running server knew to be committed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,19 +88,17 @@ class RecordedCall:
 class Record:
     """The connections of a run, each with its calls."""
 
-    def __init__(self, seconds: Callable[[], float], links: Callable[[], int]) -> None:
-        """
-        Start an empty record.
-
-        The function *seconds* returns the current time. The function *links* returns how many
-        entries of the replicated log have been committed.
-        """
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        """Start an empty record for the clients of *cluster*."""
         self.connections: list[Connection] = []
-        self._seconds, self._links, self._orders = seconds, links, count()
+        self._cluster, self._orders = cluster, count()
 
     def now(self) -> Moment:
         """Return a moment that is later than all earlier ones."""
-        return Moment(next(self._orders), self._seconds(), self._links())
+        cluster = self._cluster
+        learned = max((server.replica.instance for server in cluster.live()), default=0)
+        links = cluster.invariants.applied.model.length
+        return Moment(next(self._orders), cluster.time.now, links, learned)
 
     def calls(self) -> list[RecordedCall]:
         """Return all calls, in the order in which they began."""

@@ -102,7 +102,7 @@ class RedisRun:
         self._cluster = cluster = nemesis.cluster
         self._rng = Random(f"{plan.seed}/redis")
         self.surroundings = RunSurroundings(plan, lambda: cluster.acting)
-        self.record = Record(lambda: cluster.time.now, lambda: self._applied.model.length)
+        self.record = Record(cluster)
         self._applied = cluster.invariants.applied
         self._visitors = Visitors(self.record, cluster.time, plan.seed)
         self._ports = {
@@ -312,7 +312,7 @@ class RedisRun:
         self._cluster.run_for(SILENCE_SECONDS_MAX if gone else SETTLE_SECONDS)
         self._await(self._is_quiet)
         self._orphan(gone)
-        self._check_reports([*serving, *self._proxies])
+        self._check_reports([*serving, *self._proxies], has_cut=bool(gone))
         self._recount()
         check_quota(self._applied)
 
@@ -359,11 +359,12 @@ class RedisRun:
             for call in connection.calls[-1:]
         )
 
-    def _check_reports(self, endpoints: Sequence[Endpoint]) -> None:
+    def _check_reports(self, endpoints: Sequence[Endpoint], *, has_cut: bool) -> None:
         """Check what the *endpoints*, which are servers and proxies, say about the cluster."""
         for endpoint in endpoints:
             # Before an upgrade is finished, a server may count only its own subscribers.
-            expected = {} if self._excuses.is_older else report_of_subscribers(self.record)
+            is_older = self._excuses.is_older
+            expected = {} if is_older else report_of_subscribers(self.record, has_cut=has_cut)
             master = next((one.uid for one in self._cluster.live() if one.replica.lease), None)
             if master and endpoint.name not in PROXIES:
                 address = self.surroundings.config.servers[master].client

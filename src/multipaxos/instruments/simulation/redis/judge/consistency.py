@@ -9,7 +9,8 @@ looks for such bugs with three rules:
   that value. For example, LLEN must agree with ``LRANGE 0 -1``.
 - If a write replies with a count, the size of its key must agree. For example, SADD must make a set
   larger by the number that it returns.
-- A key that has changed must be reported as written, or WATCH would miss the change.
+- A key that has changed must be reported as written, or WATCH would miss the change. The
+  exception is a change of a stream's consumer groups, which must not be reported.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -99,6 +100,8 @@ def _check_key(step: Step, after: Place, name: str, rng: Random) -> None:
     kind = read("TYPE")
     if name not in step.written and not step.is_ignored_by_watch:
         raise violation("changes a key that does not count as written")
+    if name in step.written and step.is_ignored_by_watch and "MKSTREAM" not in step.command:
+        raise violation("counts as a write of its stream, although WATCH must ignore it")
     for arguments, predicted in _PREDICTIONS[kind](read, rng):
         if arguments[0] in after.machine.forms and (found := read(*arguments)) != predicted:
             asked = shown_command(tuple(map(str, arguments)))

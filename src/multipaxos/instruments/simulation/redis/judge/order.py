@@ -12,6 +12,8 @@ The search for a place for each call follows these rules:
 - A call that only reads may be at any place where the copy gives the same reply.
 - A call comes after all calls that were answered before it began, and after the earlier calls of
   its own connection. It comes before the links that were committed after its reply.
+- A call also comes after the links that any server had learned when the call began. That server
+  could have told a client about them, so it does not matter whether it really has.
 - A call is *indeterminate* if it got no reply, or the error UNKNOWN. It may take effect at any time
   after it began, or never.
 
@@ -243,6 +245,8 @@ class Ordering:
         If so, return the number of the place after the call's writes. Otherwise return None.
         """
         if call in self._writing and not _mentions(call, self._step(at)):
+            return None
+        if self._step(at).link < call.called.learned:
             return None
         watch = watches.watch_before(call)
         if watch and watches.is_aborted(call):

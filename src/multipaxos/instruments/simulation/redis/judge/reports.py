@@ -35,15 +35,22 @@ def reports_of_master(master: Address, *, is_master: bool) -> Expected:
     return {(b"ROLE",): [b"slave", host, port, b"connected", int], where: [host, b"%d" % port]}
 
 
-def report_of_subscribers(record: Record) -> Expected:
-    """Return what each server and proxy must say about the subscribers of COUNTED_CHANNEL."""
+def report_of_subscribers(record: Record, *, has_cut: bool) -> Expected:
+    """
+    Return what each server and proxy must say about the subscribers of COUNTED_CHANNEL.
+
+    *has_cut* says whether some server stays cut off, wholly or partly.
+    """
     subscribers = [
         call.connection
         for call in record.calls()
         if fits(call.replies, [[b"subscribe", COUNTED_CHANNEL, 1]]) and call.connection.is_open
     ]
-    # The subscribers of a server that is partly cut off may be counted or not.
-    certain = sum(not connection.is_orphaned for connection in subscribers)
+    # The subscribers of a server that is partly cut off may be counted or not. Those of a proxy are
+    # reported by the server that the proxy uses, which may be such a server.
+    certain = sum(
+        not (one.is_orphaned or (has_cut and one.route.is_proxied)) for one in subscribers
+    )
     count = range(certain, len(subscribers) + 1)
     return {
         (b"PUBSUB", b"NUMSUB", COUNTED_CHANNEL): [COUNTED_CHANNEL, count],

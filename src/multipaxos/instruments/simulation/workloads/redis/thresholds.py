@@ -35,6 +35,8 @@ THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     "strategies.expiry.REMOVED_TOGETHER": (1, 2),
     "strategies.expiry.MOMENT_SECONDS": (0.1,),
     "strategies.expiry.FOLLOWED_AT_ONCE": (0,),
+    "speed.pipelining.DISTANT_SECONDS": (0.02,),
+    "speed.pipelining.LINKS_PER_ROUND_TRIP": (1,),
     "machines.pipelines.PIPELINE_COMMANDS_MAX": (2, 4),
     "machines.pipelines.PIPELINE_CHARACTERS_MAX": (30, 200),
     "machines.pieces.PIECE_CHARACTERS": (16, 200),

@@ -387,8 +387,9 @@ class _Visitor(Drawing):
         """Return groups of requests: WATCH, perhaps a command on a watched key, then MULTI/EXEC."""
         transaction, between = self._transaction(), self._never_waiting()
         if self.rng.random() < 0.4:
-            watch = [*self._fillings_for(between, 0.5), (b"WATCH", *self.keys_in([between]))]
-            return [watch, [between], transaction]
+            fillings = self._fillings_for(between, 0.5)
+            rounds = [[(b"WATCH", *self.keys_in([between]))], [between], transaction]
+            return [fillings, *rounds] if fillings else rounds
         watch = [(b"WATCH", *self.keys_in([*transaction, between]))]
         return self.rng.choice(([watch, transaction], [watch, transaction], [watch + transaction]))
 
