@@ -8,6 +8,7 @@ runs the Paxos protocol for this server.
 
 from collections.abc import Callable, Collection
 from functools import partial
+from operator import itemgetter
 from typing import Any
 
 from multipaxos.chain.links import Chosen, Outcome
@@ -93,7 +94,7 @@ class LongReads:
         return (
             command[0] in MAY_BE_LOCAL
             and isinstance(inner(self._replica.newest_machine), KeyedMachine)
-            and any(one[0] in WALKING for one in pipelines.commands_of(command))
+            and not WALKING.isdisjoint(map(itemgetter(0), pipelines.commands_of(command)))
             and not tells_idle_times(command)
         )
 
