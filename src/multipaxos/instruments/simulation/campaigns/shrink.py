@@ -5,6 +5,7 @@ Faults and requests are drawn before the run, so removing one leaves the others 
 attempt is a whole run, and the number of attempts is limited.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
@@ -39,6 +40,8 @@ class Shrinking:
         before = None
         while self.plan != before and self.attempts < self.attempts_max:
             before = self.plan
+            if self.plan.has_redis_clients:
+                self._leave_out_kinds()
             self._take_shorter_runs()
             if self.plan.has_redis_clients:
                 # With Redis clients, requests take most of a run's time, so remove requests before
@@ -99,6 +102,17 @@ class Shrinking:
         numbers = tuple(fault.number for fault in self.plan.fault_schedule())
         numbers += tuple(step.number for step in self.plan.step_schedule())
         leave_out(numbers, lambda kept: self._accepts(kept_faults=kept))
+
+    def _leave_out_kinds(self) -> None:
+        """
+        Try to leave out all requests of one kind, such as all pipelines; the commonest kind first.
+
+        The few requests that matter may lie anywhere in a run, so leaving out a half seldom works.
+        """
+        counts = Counter(request.command[0] for request in self.plan.request_schedule())
+        for kind, _ in counts.most_common():
+            others = (one for one in self.plan.request_schedule() if one.command[0] != kind)
+            self._accepts(kept_requests=tuple(one.number for one in others))
 
     def _leave_out_requests(self) -> None:
         numbers = tuple(request.number for request in self.plan.request_schedule())
