@@ -1,9 +1,11 @@
 """Redis clients at real servers and proxies. test_bugs_found.py plants the classic mistakes."""
 
+import gc
 import os
 import re
 import subprocess
 import sys
+import weakref
 from collections.abc import Callable
 from dataclasses import replace
 from math import inf
@@ -244,6 +246,49 @@ def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade() -> Non
 
     assert run.redis is not None
     assert any(re.search("XREADGROUP.* -> nil", line) for line in run.redis.transcript())
+
+
+def test_a_binary_read_before_the_founding_is_found_in_its_link() -> None:
+    """The link holds it in an older form, so it was taken for a read that a server made alone."""
+    plan = RunPlan(seed=1, servers=2, state="dictionary", focus="service", faults="none", seconds=1)
+    visit = Visit(
+        number=1,
+        at=0.0,
+        command=("alone",),
+        patience_seconds=inf,
+        rounds=(((b"ZRANK", b"z", b"\xff\x00"),),),
+    )
+
+    with instead(RunPlan, "request_schedule", lambda *_: (visit,))():
+        assert RandomRun(plan).violation() is None
+
+
+def test_a_finished_run_is_not_kept_in_memory() -> None:
+    """A campaign would otherwise grow by megabytes with each run."""
+    run = RandomRun(short("service", 0, seconds=0.1))
+    run.play()
+    cluster = weakref.ref(run.cluster)
+
+    del run
+    gc.collect()
+
+    assert cluster() is None
+
+
+def test_a_transcript_shows_the_faults_and_marks_the_wrong_reply() -> None:
+    """Calls that use other keys are left out."""
+    planted, focus, seed, _ = MISTAKES["scripts are not cached"]
+    with planted():
+        runs = (RandomRun(short(focus, each)) for each in range(seed, seed + 40))
+        run, violation = next(one for one in ((run, run.violation()) for run in runs) if one[1])
+    assert run.redis is not None
+    run.nemesis.note("a last one")
+
+    lines = run.redis.transcript(violation.explanation)
+
+    assert any("NOSCRIPT" in line and line.endswith("<- here") for line in lines)
+    assert any(line.endswith("fault: a last one") for line in lines)
+    assert lines[-1].startswith("Left out: ")
 
 
 def test_lost_replies_can_be_switched_off() -> None:

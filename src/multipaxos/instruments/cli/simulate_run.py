@@ -54,6 +54,8 @@ def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
         tell_smallest(page, plan, violation)
         return EXIT_FAILED
     _tell_result(page, plan, result, counting.result(run.cluster.invariants.chosen, result))
+    if run.redis is not None:
+        page.label("Redis clients", run.redis.summary())
     if run.undecided is not None:
         page.say()
         page.say(f"I11 Linearizable is unknown: {run.undecided}.", style=AMBER)
@@ -166,10 +168,11 @@ def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
         page.label("operator's steps", ", ".join(f"{s.kind} at {s.at:.1f} s" for s in steps))
     page.say()
     if run.redis is None:
-        lines = [*text_diagram(run.cluster.trace.events, width=page.diagram_width).split("\n")]
+        diagram = text_diagram(run.cluster.trace.events, width=page.diagram_width)
+        lines = _shortened([*diagram.split("\n")])
     else:
-        lines = [*map(Text, run.redis.transcript(violation.explanation))]
-    for line in _shortened(lines):
+        lines = map(Text, run.redis.transcript(violation.explanation))
+    for line in lines:
         page.console.print(line)
 
 

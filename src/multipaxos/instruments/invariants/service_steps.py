@@ -27,6 +27,7 @@ from multipaxos.instruments.invariants.steps import NOBODY, NONE, ONE, ROUNDING_
 from multipaxos.machines.charter import MULTIPAXOS, amend
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, State, StateMachine, apply_safely
+from multipaxos.machines.texts import bytes_of
 from multipaxos.speed.heartbeats import LeaseRenewed, RenewLease
 from multipaxos.speed.pipelining import AcceptEarly
 
@@ -335,5 +336,10 @@ def _commands_in(link: Link) -> list[Command]:
 
 def _holds(link: Link, read: Command) -> bool:
     """Tell whether *link* holds all commands of *read*, be it in a coalesced request."""
-    held = {one for each in _commands_in(link) for one in commands_of(each) or (each,)}
-    return held.issuperset(commands_of(read) or (read,))
+    held = {_as_bytes(one) for each in _commands_in(link) for one in commands_of(each) or (each,)}
+    return held.issuperset(map(_as_bytes, commands_of(read) or (read,)))
+
+
+def _as_bytes(command: Command) -> tuple[bytes, ...]:
+    # A server that does not know the cluster's version yet proposes binary data in an older form.
+    return tuple(map(bytes_of, command))

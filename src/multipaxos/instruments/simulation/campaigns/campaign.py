@@ -231,6 +231,7 @@ class CampaignPlan:
             plan = search.lead(number, plan, source.stream("search"))
         combination = Combination(servers=plan.servers, master=plan.master, without=plan.without)
         name = "with an operator" if plan.operations else combination.name
+        name = "with Redis clients" if plan.has_redis_clients else name
         return CampaignRun(number=number, combination=name, plan=plan)
 
     def _draws_operations(self, plan: RunPlan, source: RandomSource) -> bool:

@@ -84,6 +84,8 @@ class Nemesis:
         self._lost_disks: set[PeerID] = set()
         self.gone: tuple[PeerID, ...] = ()
         """The servers that remain unavailable after :meth:`stop` has repaired the rest."""
+        self.struck: list[tuple[float, str]] = []
+        """The time and a description of each fault that has taken effect."""
         self.happened = Counter[FaultKind]()
         """The faults that took effect, by kind. A crash of a server that is down does not count."""
         self._cuts: dict[object, tuple[Pair, ...]] = {}
@@ -164,8 +166,14 @@ class Nemesis:
     def strike(self, fault: Fault) -> None:
         """Inject *fault* with the method named after its kind, and count it if it took effect."""
         strike = getattr(self, f"_{fault.kind.name.lower()}")
-        if not self.stopped and strike(fault, fault.server(self.cluster.uids)):
+        uid = fault.server(self.cluster.uids)
+        if not self.stopped and strike(fault, uid):
             self.happened[fault.kind] += 1
+            self.note(f"{fault.kind} at {uid}, for {fault.seconds:.3f} s")
+
+    def note(self, description: str) -> None:
+        """Add a fault that happens now to :attr:`struck`."""
+        self.struck.append((self.cluster.time.now, description))
 
     def permits(self, change: Command) -> bool:
         """

@@ -72,6 +72,8 @@ class LostReplies:
         """
         proxy = rng.choice(self._proxies)
         path, seconds = proxy.paths[uid], rng.choice(OUTAGES)
+        if not isinstance(kind, FaultKind):
+            self._nemesis.note(f"{kind}, between {proxy.name} and {uid}, for {seconds:.3f} s")
         match kind:
             case "reset":
                 path.reset()

@@ -53,6 +53,7 @@ class Restarts:
         cluster.time.call_later(BETWEEN_SECONDS, partial(self.restart, uids[1:]))
         port = self._ports[uids[0]]
         if (node := port.node) is not None and port.is_listening:
+            self._nemesis.note(f"restart of {uids[0]}, with elect_master = {self._has_master}")
             port.is_listening = False
             node.gate.run(partial(node.finish, partial(self._stop, port)))
 

@@ -6,6 +6,7 @@ After the run, the *judge* checks that a single Redis could have given the same 
 as I12 name the invariants in docs/reference/invariants.md.
 """
 
+import gc
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
@@ -36,7 +37,6 @@ from multipaxos.instruments.simulation.redis.judge.reports import (
     report_of_subscribers,
     reports_of_master,
 )
-from multipaxos.instruments.simulation.redis.judge.shown import shown_exchange
 from multipaxos.instruments.simulation.redis.judge.single_copy import SingleCopy
 from multipaxos.instruments.simulation.redis.judge.verdict import Verdict
 from multipaxos.instruments.simulation.redis.lost_replies import LostReplies
@@ -45,6 +45,7 @@ from multipaxos.instruments.simulation.redis.operator import Restarts, finishing
 from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
 from multipaxos.instruments.simulation.redis.record import Connection, Record, Route
 from multipaxos.instruments.simulation.redis.surroundings import WALL_CLOCKS, RunSurroundings
+from multipaxos.instruments.simulation.redis.transcripts import is_named, transcript_of
 from multipaxos.instruments.simulation.redis.visitors import Visitors
 from multipaxos.instruments.simulation.servers.processes import Process
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
@@ -98,6 +99,7 @@ class RedisRun:
         *nemesis* is the fault injector, and provides the simulated cluster. Call :meth:`start` and
         :meth:`finish` inside ``with self.surroundings.of_servers()``.
         """
+        gc.collect(1)  # Earlier runs have left large cycles, and campaigns seldom collect them.
         self._plan, self._nemesis = plan, nemesis
         self._cluster = cluster = nemesis.cluster
         self._rng = Random(f"{plan.seed}/redis")
@@ -408,17 +410,27 @@ class RedisRun:
 
     def transcript(self, explanation: str = "") -> list[str]:
         """
-        Return a heading, followed by lines that show what the clients sent and received.
+        Return a heading, followed by lines that show the clients' calls and the faults.
 
-        Requests that were sent after the faults ended are left out, unless their client is named in
-        *explanation*. That argument is the message that describes why the run failed.
+        *explanation* is the message that describes why the run failed. If it names a call, that
+        call is marked, and only the calls that may concern the same keys are shown.
         """
         calls = (
             call
             for call in self.record.calls()
-            if call.called.seconds < self._plan.seconds or call.connection.name in explanation
+            if call.called.seconds < self._plan.seconds or is_named(call, explanation)
         )
-        return ["What the clients sent and got, by seconds:", *map(shown_exchange, calls)]
+        return transcript_of([*calls], self._nemesis.struck, explanation)
+
+    def summary(self) -> str:
+        """Say how many connections and calls the Redis clients have made."""
+        connections, calls = self.record.connections, self.record.calls()
+        proxied = sum(connection.route.is_proxied for connection in connections)
+        scripts = sum(any(one[0].startswith(b"EVAL") for one in call.requests) for call in calls)
+        return (
+            f"{len(connections):,} connections, {proxied:,} of them through proxies; "
+            f"{len(calls):,} calls were judged, {scripts:,} of them with scripts"
+        )
 
     def ended(self) -> Counter[str]:
         """Return how many calls were answered or refused, or have an unknown outcome."""

@@ -23,6 +23,7 @@ from multipaxos.instruments.simulation.redis.substitution import substituted
 from multipaxos.instruments.simulation.redis.threads import in_thread
 from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLISECONDS
 from multipaxos.instruments.simulation.workloads.redis.thresholds import draw_thresholds
+from multipaxos.machines import internal_errors
 from multipaxos.machines.keyspace.databases import DATABASES
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.runtime.node.operator_log import LOGGER
@@ -96,11 +97,14 @@ class RunSurroundings:
             "front_end.port.file_limit.allowed_connections": lambda connections: connections,
         }
         was_disabled, LOGGER.disabled = LOGGER.disabled, True
+        # Each server adds itself to this global list, which would keep the whole run in memory.
+        observers = [*internal_errors.observers]
         try:
             with substituted(machine | self.thresholds):
                 yield
         finally:
             LOGGER.disabled = was_disabled
+            internal_errors.observers[:] = observers
 
     def of_judge(self) -> AbstractContextManager[None]:
         """

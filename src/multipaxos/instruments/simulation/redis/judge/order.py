@@ -349,7 +349,8 @@ class Ordering:
             wrong = f"{step.request} applies {shown_command(step.command)}"
             why = "which no client has asked for, or not this often"
             return InvariantViolation(APPLIED_ONCE, step.link, f"{wrong}, {why}")
-        is_pop = self._copy.wait_of(call) and call.requests[0][0] != b"XREAD"
+        has_data = isinstance(call.replies[-1], list | bytes)
+        is_pop = has_data and self._copy.wait_of(call) and call.requests[0][0] != b"XREAD"
         link = self._step(at - 1).link if at else None
         explanation = f"{shown_result(call)}, but {self._why_not(call, at)}"
         return InvariantViolation(ONE_TAKER if is_pop else LINEARIZABLE, link, explanation)
