@@ -144,7 +144,7 @@ MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
     "always the same page": (
         instead(tree, "bisect_right", lambda *_: 1),
         "collections",
-        1,
+        3,
         "I(11|18) ",
     ),
     "nobody is served": (instead(Want, "served", lambda *_: 0), "waiting", 0, "I(11|15|17) "),
@@ -159,13 +159,13 @@ MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
     "a follower misses deletions": (
         instead(KeyedMachine, "differences", without_deletions),
         "scripts",
-        0,
+        17,
         "I16 .* has a wrong value",
     ),
     "scripts are not cached": (
         instead(SourceCache, "remember", lambda *_: None),
         "scripts",
-        7,
+        12,
         "I18 .* NOSCRIPT",
     ),
     "every server calls itself the master": (

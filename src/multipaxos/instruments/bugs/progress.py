@@ -90,7 +90,8 @@ class WaitsForCompany(BaseReplicatedValue):
 @of_progress(
     "window-full-of-bids",
     master=True,
-    plan=with_redis_clients("collections", extra=("pipelining",), seconds=1.0),
+    # This variety has distant servers, of which one stays deaf when the other faults end.
+    plan=with_redis_clients("collections", extra=("pipelining",), seconds=1.0, variety=776),
 )
 class BidsAgainAndAgain(MasterLease):
     """
