@@ -13,7 +13,7 @@ ALGORITHM := tests/chain tests/commands tests/composable_paxos tests/internal_er
 	tests/runtime/test_old_copies.py tests/runtime/test_redis_replies.py tests/strategies \
 	tests/scripting tests/test_composition.py tests/test_machines.py tests/waiting/test_watch.py
 # They search for minutes.
-ATTACKS := tests/exploration tests/simulation/test_bugs_found.py
+ATTACKS := tests/exploration $(addprefix tests/simulation/,test_bugs_found.py test_planted_bugs.py test_service.py)
 # Whole clusters in one process, and the tools that show and check their runs.
 SIMULATED := tests/invariants tests/lab tests/scenarios tests/simulation tests/trace
 # What learners run: the course and the exercises; the example and the proof.
@@ -127,7 +127,7 @@ teaching-1: test-venv
 teaching-2: test-venv
 	$(BIN)/pytest $(TEACHING_2)
 
-attacks: test-venv  ## explore exhaustively, and find every bug that can be switched on
+attacks: test-venv  ## explore exhaustively, and find every bug that is switched on or planted
 	$(BIN)/pytest $(ATTACKS)
 
 live: live-0 live-1 live-2  ## run the tests with real processes and sockets; --jobs=2 halves the time

@@ -95,7 +95,7 @@ class WaitsForCompany(BaseReplicatedValue):
 )
 class BidsAgainAndAgain(MasterLease):
     """
-    Sends a new bid whenever the last one has expired.
+    Bids again when its last bid expires.
 
     Mistake: an expired bid is of no use to the master, but the others can still choose it. A master
     that no longer hears them fills its window with bids, and they wait out a lease for each.
