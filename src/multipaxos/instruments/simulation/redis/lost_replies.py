@@ -15,7 +15,7 @@ from multipaxos.instruments.simulation.nemesis.schedule import draw_fault
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
 from multipaxos.machines.commands.waits import BLOCKING
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, Failure
 
 OUTAGES = (0.06, 0.4, 0.4, 1.5)
 """
@@ -58,7 +58,8 @@ class LostReplies:
         # commands are removed to shrink a failing run.
         self._answers[call.command] += 1
         rng = Random(f"{self._seed}/lost replies/{call.command!a}/{self._answers[call.command]}")
-        has_popped = call.command[0] in BLOCKING and getattr(answer.outcome, "result", None)
+        result = getattr(answer.outcome, "result", None)
+        has_popped = call.command[0] in BLOCKING and result and not isinstance(result, Failure)
         share, kinds = (POPS_STRUCK, KINDS_FOR_POPS) if has_popped else (self._share, KINDS)
         if rng.random() < share:
             self._strike(self._cluster.acting, rng.choice(kinds), rng)

@@ -340,11 +340,7 @@ class _Visitor(Drawing):
             case "script":
                 return self._loaded(self._script())
             case "wait":
-                wait = self._wait()
-                fillings = self._fillings_for(wait, share=0.5)
-                # If data is created first, send the blocking command three times, to imitate a
-                # worker that pops from its queue again after each item.
-                return [fillings, *[[wait]] * 3] if fillings else [[wait]]
+                return self._waiting()
             case "publish":
                 return [[self.command(rng.choice(("PUBLISH", "PUBLISH", "SPUBLISH")))]]
             case "subscribe":
@@ -440,6 +436,17 @@ class _Visitor(Drawing):
         if rng.random() < by_digest:
             return b"EVALSHA" + suffix, script.digest, *arguments
         return b"EVAL" + suffix, script.source, *arguments
+
+    def _waiting(self) -> list[list[Words]]:
+        """Return a blocking command, or the requests of a worker that fills and drains a queue."""
+        wait = self._wait()
+        fillings = self._fillings_for(wait, share=0.5)
+        if not fillings:
+            return [[wait]]
+        # The worker names only its queue, since a key of another type would fail the command.
+        queue = declared.key_of(fillings[0])
+        keys = {*self._keys, *map(declared.key_of, declared.FILLINGS)}
+        return [fillings, *[[tuple(queue if word in keys else word for word in wait)]] * 3]
 
     def _wait(self) -> Words:
         while not _waits(command := self.command(self.rng.choice(self._waits))):
