@@ -283,6 +283,7 @@ INTERNAL = frozenset(
         "PATIENCE_SECONDS_MAX",
         "PIPELINE_CHARACTERS_MAX",
         "RECENT_KEYS_MAX",
+        "WRITTEN_KEYS_MAX",
         "RETRY_SECONDS_MAX",
         "SESSIONS_MAX",
         "SHORT_WAITING_BYTES_MAX",

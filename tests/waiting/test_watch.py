@@ -297,6 +297,20 @@ def test_a_watch_outlasts_the_history_of_all_other_keys(
     assert claimed_by(mine) == (None if is_written else ["OK"])
 
 
+@pytest.mark.parametrize("keys, reply", [(3, ["OK"]), (4, None)])
+def test_a_link_with_too_many_keys_counts_as_a_write_of_every_key(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, keys: int, reply: list[str] | None
+) -> None:
+    """Listing millions of keys would hold up the server."""
+    monkeypatch.setattr("multipaxos.chain.ledger.WRITTEN_KEYS_MAX", 3)
+    mine = cluster.connect(cluster.master)
+    mine.ask("WATCH", "guard")
+
+    cluster.ask("MSET " + " ".join(f"{number} 1" for number in range(keys)))
+
+    assert claimed_by(mine) == reply
+
+
 def test_a_key_that_is_no_longer_followed_counts_as_written_once_it_is_forgotten(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -155,7 +155,7 @@ class Evaluation(RequestQueue):
             return False
         # The server that was asked may have learned some of those links before this one.
         later = in_flight[max(0, link + 1 - self.instance) :]
-        return all(effect.written.isdisjoint(names) for effect in later)
+        return all(one.written is not None and one.written.isdisjoint(names) for one in later)
 
     def _with_effects(
         self,

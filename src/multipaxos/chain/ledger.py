@@ -40,6 +40,14 @@ from multipaxos.machines.state_machine import (
 from multipaxos.machines.texts.sizes import characters_of
 from multipaxos.machines.versions.conversions import SWITCHED, is_too_late, needs_no_conversion
 
+WRITTEN_KEYS_MAX = 256 * 1024
+"""
+A link that writes more keys counts as a write of every key, and so aborts every WATCH.
+
+A set of millions of keys would take so long to build and to search that a master could lose its
+lease.
+"""
+
 
 class Effect(NamedTuple):
     """What a link does: the *snapshot* after it, its requests' *outcomes*, and any *changes*."""
@@ -47,8 +55,8 @@ class Effect(NamedTuple):
     snapshot: Snapshot
     outcomes: tuple[tuple[RequestID, Outcome], ...] = ()
     changes: tuple[Applied, ...] = ()
-    written: AbstractSet[str] = frozenset()
-    """The stored names of the keys that it has given a value."""
+    written: AbstractSet[str] | None = frozenset()
+    """The stored names of the keys that it has given a value; None beyond WRITTEN_KEYS_MAX."""
 
 
 def apply_link(
@@ -133,7 +141,7 @@ def _apply_updates(  # noqa: C901, PLR0915 - every write passes here, and a call
     outcomes: list[tuple[RequestID, Outcome]] = []
     applied: list[Command] = []
     done: list[Command] = []
-    written: set[str] = set()
+    written: list[str] = []
     for update in link.updates:
         request_id, command = update.request_id, update.command
         is_read = machine.is_read(command)
@@ -150,7 +158,7 @@ def _apply_updates(  # noqa: C901, PLR0915 - every write passes here, and a call
             )
             tally, result, changing, names = (tally, refusal, (), ()) if refusal else tried
             applied += changing
-            written.update(names)
+            written += names
             done += () if refusal else (command,)
             outcome = Chosen(link=number, result=result)
         elif outcome is None:
@@ -165,7 +173,7 @@ def _apply_updates(  # noqa: C901, PLR0915 - every write passes here, and a call
                     quota_mib, machine, tally, command, time
                 )
                 applied += changing
-                written.update(names)
+                written += names
             outcome = Chosen(link=number, result=result)
             # A read needs no session: repeating it is harmless, and its result may be large.
             if not is_read:
@@ -208,7 +216,8 @@ def _apply_updates(  # noqa: C901, PLR0915 - every write passes here, and a call
         is_routine=is_routine,
         page_bytes=max(0, tally.replaced - first.replaced),
     )
-    return Effect(after, tuple(outcomes), (changes,) if applied else (), written)
+    listed = {*written} if len(written) <= WRITTEN_KEYS_MAX else None
+    return Effect(after, tuple(outcomes), (changes,) if applied else (), listed)
 
 
 def _amended(

@@ -49,11 +49,14 @@ class WriteHistory:
     _followed: OrderedDict[int, int] = field(default_factory=OrderedDict)
     """For each watched key, what the tables said of it before they dropped it."""
 
-    def record(self, link: int, names: Collection[str]) -> None:
-        """Note that *link* has written the keys with these stored *names*."""
+    def record(self, link: int, names: Collection[str] | None) -> None:
+        """Note that *link* has written the keys with these stored *names*; None means any key."""
+        if names is None:
+            self.skip_to(link)
+            return
         hashes: Iterable[int] = map(hash, names)
         if len(names) > RECENT_KEYS_MAX:
-            # Millions of keys would take too long. Forget all but those that are followed.
+            # The table would grow too large. Forget all but those that are followed.
             hashes, self.forgotten = self._followed.keys() & hashes, link
         self._newer.update(dict.fromkeys(hashes, link))
         if len(self._newer) >= RECENT_KEYS_MAX:
@@ -63,7 +66,7 @@ class WriteHistory:
             self._newer, self._older, self._older_until = {}, self._newer, link
 
     def skip_to(self, link: int) -> None:
-        """Note that any key may have been written up to *link*, which a snapshot has replaced."""
+        """Note that any key may have been written up to *link*, as after a snapshot."""
         self._newer, self._older, self.forgotten = {}, {}, link
         self._followed = OrderedDict.fromkeys(self._followed, link)
 
