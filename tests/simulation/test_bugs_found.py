@@ -58,7 +58,6 @@ SEEN_BEFORE = {
     ("lease-not-caught-up", None): 22,
     ("pop-for-nobody", None): 22,
     ("silent-gap", None): 5,
-    ("window-full-of-bids", None): 776,
     ("hearing-is-health", None): 2,
     ("slow-script-unchecked", None): 5,
     ("read-behind-the-time", None): 28,

@@ -91,7 +91,9 @@ class WaitsForCompany(BaseReplicatedValue):
     "window-full-of-bids",
     master=True,
     # This variety has distant servers, of which one stays deaf when the other faults end.
-    plan=with_redis_clients("collections", extra=("pipelining",), seconds=1.0, variety=776),
+    plan=with_redis_clients(
+        "collections", extra=("pipelining",), seconds=0.5, rate=30.0, variety=144
+    ),
 )
 class BidsAgainAndAgain(MasterLease):
     """
