@@ -65,7 +65,7 @@ class Declaration:
     """
     Whether the command is cheap: it neither copies a value nor visits all keys.
 
-    For a cheap command, the server skips two things: the trial run that estimates the cost, and
+    For a cheap command, the server skips two things: the dry run that estimates the cost, and
     appending the maximum value size to the command.
 
     In return, the command's function must follow two rules:

@@ -19,7 +19,7 @@ A write is refused if it would make the state too large for the server's memory.
 extra space beyond that limit and beyond the cluster's quota. Some writes may use a fraction of the
 reserve, which is called their *share*; see :mod:`.reserve`.
 
-A *dry run* (or trial run) measures a request by applying it and discarding the result.
+A *dry run* (or dry run) measures a request by applying it and discarding the result.
 :mod:`multipaxos.thresholds` has the figures that this module uses, and their reasons.
 """
 
@@ -113,7 +113,7 @@ class Admission:
         all queued requests.
         """
         self._running: dict[RequestID, Callable[[], None]] = {}
-        """Maps each local read or trial run in progress to the function that cancels it."""
+        """Maps each local read or dry run in progress to the function that cancels it."""
         self._abandoned: dict[RequestID, int] = {}
         """The length in characters of each long, unfinished request whose client has left."""
 
@@ -158,7 +158,7 @@ class Admission:
             self._ended_work += self._under_way.pop(request_id)
 
     def close(self) -> None:
-        """Drop the queued requests, and cancel the local reads and trial runs in progress."""
+        """Drop the queued requests, and cancel the local reads and dry runs in progress."""
         self._waiting.clear()
         while self._running:
             self._running.popitem()[1]()
@@ -222,7 +222,7 @@ class Admission:
         Start a costly *request* in one of three ways.
 
         A read may be answered from this server's own state. A request that may exceed a limit is
-        first measured by a trial run in a thread. Any other request is proposed at once.
+        first measured by a dry run in a thread. Any other request is proposed at once.
         """
         replica, (request_id, command, _) = self._replica, request
         self._under_way[request_id] = max(estimate.work, FREE_WORK)
@@ -237,7 +237,7 @@ class Admission:
         else:
             attempt = dry_run(replica, command, work_allowed(command), finds_shares=True)
             mark = self._marker_of(command)
-            # After the trial run, mark() writes into the request how far it may exceed the quota.
+            # After the dry run, mark() writes into the request how far it may exceed the quota.
             # That runs in the thread too, because it recomputes the request's size, which would
             # take too long on the event loop.
             steps = in_thread(lambda: (found := attempt(), mark(found.shares)))
@@ -270,7 +270,7 @@ class Admission:
         )
 
     def _needs_full_dry_run(self, command: Command, estimate: Estimate) -> bool:
-        """Tell whether *command* may exceed a limit, and so must be measured by a trial run."""
+        """Tell whether *command* may exceed a limit, and so must be measured by a dry run."""
         if estimate.is_complete:
             # Check the state's size again: it may have neared its limit while the request waited.
             is_write = not self._replica.machine.is_read(command)
@@ -285,7 +285,7 @@ class Admission:
 
     def _dry_ran(self, request: Request, result: Callable[[], tuple[Estimate, Command]]) -> None:
         """
-        Propose or refuse *request*, now that a trial run has measured its cost.
+        Propose or refuse *request*, now that a dry run has measured its cost.
 
         *result* returns the measured cost and the command to propose.
         """
