@@ -13,11 +13,11 @@ ALGORITHM := tests/chain tests/commands tests/composable_paxos tests/internal_er
 	tests/runtime/test_old_copies.py tests/runtime/test_redis_replies.py tests/strategies \
 	tests/scripting tests/test_composition.py tests/test_machines.py tests/waiting/test_watch.py
 # They search for minutes.
-ATTACKS := tests/exploration $(addprefix tests/simulation/,test_bugs_found.py test_planted_bugs.py test_service.py)
-# Whole clusters in one process, and the tools that show and check their runs.
-SIMULATED := tests/invariants tests/lab tests/scenarios tests/simulation tests/trace
-# What learners run: the course and the exercises; the example and the proof.
-TEACHING_1 := tests/attack tests/practice
+ATTACKS := tests/exploration tests/simulation
+# Scripted runs of whole clusters, and the tools that record and check them.
+SIMULATED := tests/invariants tests/scenarios tests/trace
+# What learners run: the course, the lab and the exercises; the example and the proof.
+TEACHING_1 := tests/attack tests/lab tests/practice
 TEACHING_2 := tests/example tests/spec
 # The search for costly requests.
 COSTS := tests/commands/test_costs.py::test_a_command_pays_for_its_work_as_it_goes
@@ -70,7 +70,7 @@ test: test-venv  ## install into .venv and run all checks but the slowest; the f
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target bytecode format-check lint layers
 	+@$(call together,3,coverage others simulated types live-0)
 
-test-slow: test-venv  ## run the rest: real servers, the browser, explorations, the proof and the course
+test-slow: test-venv  ## run the rest: real servers, the lab, random runs, explorations, the proof and the course
 	@$(MAKE) --no-print-directory bytecode
 	@# The tests of real servers often wait, so they run beside a job for each core.
 	+@$(call together,4,live-2 live-1 attacks browser slow teaching-2 teaching-1)
@@ -116,10 +116,10 @@ others: test-venv  ## run the tests that no other target runs
 slow: test-venv
 	$(BIN)/pytest $(COSTS) $(SLOW)
 
-simulated: test-venv  ## run the tests of the simulator, and of the tools that show its runs
-	$(BIN)/pytest $(SIMULATED) $(patsubst %,--ignore=%,$(ATTACKS))
+simulated: test-venv  ## run the scenarios, and the tests of the invariants and of traces
+	$(BIN)/pytest $(SIMULATED)
 
-teaching: teaching-1 teaching-2  ## run the tests of the example, the exercises, the course and the proof
+teaching: teaching-1 teaching-2  ## run the tests of the example, the lab, the exercises, the course and the proof
 
 teaching-1: test-venv
 	$(BIN)/pytest $(TEACHING_1)
@@ -127,7 +127,7 @@ teaching-1: test-venv
 teaching-2: test-venv
 	$(BIN)/pytest $(TEACHING_2)
 
-attacks: test-venv  ## explore exhaustively, and find every bug that is switched on or planted
+attacks: test-venv  ## explore exhaustively, test the random simulator, and find every planted bug
 	$(BIN)/pytest $(ATTACKS)
 
 live: live-0 live-1 live-2  ## run the tests with real processes and sockets; --jobs=2 halves the time
