@@ -156,7 +156,7 @@ MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
         2,
         "I18 .* is disconnected",
     ),
-    "a follower misses deletions": (
+    "a watcher misses deletions": (
         instead(KeyedMachine, "differences", without_deletions),
         "scripts",
         17,

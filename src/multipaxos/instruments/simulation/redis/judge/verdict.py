@@ -24,7 +24,6 @@ from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.redis.judge import watches
 from multipaxos.instruments.simulation.redis.judge.consistency import check_consistency
 from multipaxos.instruments.simulation.redis.judge.excuses import Excuses
-from multipaxos.instruments.simulation.redis.judge.followers import Followers
 from multipaxos.instruments.simulation.redis.judge.history import History
 from multipaxos.instruments.simulation.redis.judge.order import Ordering, UnclaimedPop
 from multipaxos.instruments.simulation.redis.judge.script_caches import check_script_caches
@@ -34,6 +33,7 @@ from multipaxos.instruments.simulation.redis.judge.shown import (
     shown_result,
 )
 from multipaxos.instruments.simulation.redis.judge.single_copy import OK, SingleCopy
+from multipaxos.instruments.simulation.redis.judge.watchers import Watchers
 from multipaxos.instruments.simulation.redis.record import Connection, Record, RecordedCall
 from multipaxos.instruments.simulation.redis.replies import Typed
 from multipaxos.instruments.simulation.workloads.redis.visits import FOLLOW, PROPOSE
@@ -82,7 +82,7 @@ class Verdict:
             self._check_timeout(call)
         for connection in self.record.connections:
             self._check_connection(connection)
-        self._check_followers()
+        self._check_watchers()
         check_script_caches(self.record.calls(), self.excuses)
         ordering = Ordering(self.history, self.copy, answered, indeterminate)
         try:
@@ -195,15 +195,15 @@ class Verdict:
                     self._check_messages(call)
                 return
 
-    def _check_followers(self) -> None:
+    def _check_watchers(self) -> None:
         """Check the reply to each MULTIPAXOS WATCH, and the changes that came after it."""
         calls = self.record.calls()
-        followers = Followers(self.history, links_due=calls[-1].called.links)
+        watchers = Watchers(self.history, links_due=calls[-1].called.links)
         for call in calls:
             if call.requests[0][:2] != FOLLOW or not call.returned or self.excuses.for_error(call):
                 continue
             if call.replies == [OK]:
-                followers.check(call)
+                watchers.check(call)
             elif not str(call.replies[0]).startswith("GAP"):
                 wrong = f"{shown_result(call)}, without a reason"
                 raise InvariantViolation(NO_INTERRUPTION, None, wrong)

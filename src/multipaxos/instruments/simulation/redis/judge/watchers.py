@@ -1,7 +1,7 @@
 """
-Checks the changes that ``MULTIPAXOS WATCH`` has sent to a client, which is called a *follower*.
+Checks the changes that ``MULTIPAXOS WATCH`` has sent to a client, which is called a *watcher*.
 
-A follower names a *link*, an entry of the replicated log, and gets every later change of the
+A watcher names a *link*, an entry of the replicated log, and gets every later change of the
 strings that it follows. So if it starts from the values after that link, and applies the changes
 that it gets, it must have the right values after each later link. This checks the invariants I16
 and I17 in docs/reference/invariants.md.
@@ -24,18 +24,18 @@ Strings = dict[bytes, bytes]
 """The keys that hold strings, with their values."""
 
 
-class Followers:
-    """Compares what followers have received with the states in a history."""
+class Watchers:
+    """Compares what watchers have received with the states in a history."""
 
     def __init__(self, history: History, links_due: int) -> None:
-        """Keep *links_due*, the log index that each connected follower must have reached."""
+        """Keep *links_due*, the log index that each connected watcher must have reached."""
         self._history, self._links_due = history, links_due
         self._strings_after = cache(self._find_strings)
 
     def check(self, call: RecordedCall) -> None:
         """Check the changes that a client received after its successful MULTIPAXOS WATCH *call*."""
         connection, database = call.connection, call.connection.route.database
-        follower = f"the {shown_call(call)} of {connection.name}"
+        watcher = f"the {shown_call(call)} of {connection.name}"
         first = int(call.requests[0][2])
         changes: dict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
         # Both a change and a heartbeat name a link, and so prove that earlier links are complete.
@@ -44,7 +44,7 @@ class Followers:
             if kind == b"change":
                 link, index, key, value = words
                 if (link, index) < newest or link == first:
-                    raise InvariantViolation(NO_GAP, link, f"{follower} gets a change out of order")
+                    raise InvariantViolation(NO_GAP, link, f"{watcher} gets a change out of order")
                 changes[link].append((key, value))
                 newest = link, index + 1
             elif kind == b"beat":
@@ -57,10 +57,10 @@ class Followers:
                 ^ _followed(call, self._strings_after(link, database)).items()
             ):
                 key = shown_replies([min(wrong)[0]])
-                raise InvariantViolation(NO_GAP, link, f"{follower} has a wrong value for {key}")
+                raise InvariantViolation(NO_GAP, link, f"{watcher} has a wrong value for {key}")
         has_ended = connection.is_orphaned or any(one[0] == b"gap" for one in connection.changes)
         if connection.is_open and not has_ended and newest[0] < self._links_due:
-            raise InvariantViolation(NO_SILENT_WAIT, None, f"{follower} has fallen silent")
+            raise InvariantViolation(NO_SILENT_WAIT, None, f"{watcher} has fallen silent")
 
     def _find_strings(self, link: int, database: int) -> Strings:
         """Return the strings in a *database* after *link*."""
