@@ -1,6 +1,7 @@
 """Shrinking: a smaller run that violates the same invariant, found with bounded effort."""
 
 from collections.abc import Callable
+from random import Random
 from typing import Any
 
 import pytest
@@ -52,6 +53,17 @@ def test_only_what_is_needed_is_left() -> None:
     assert (smallest.servers, smallest.clients, smallest.founded) == (2, 1, True)
     assert smallest.seconds < 15
     assert {"loss", "duplication"} & set(smallest.switched_off)
+
+
+def test_a_race_is_shrunk_although_it_needs_luck() -> None:
+    """It needs two requests of different kinds, and then shows with one timing in five."""
+    plan = RunPlan(seed=1, state="dictionary", focus="service", seconds=1, rate=100)
+
+    def shows(candidate: RunPlan) -> bool:
+        timing = Random(f"{candidate.rate}/{candidate.kept_requests}").random()
+        return {10, 50} <= numbers(candidate)[1] and timing < 0.2
+
+    assert len(shrink(plan, VIOLATION, play=fails_if(shows)).request_schedule()) <= 4
 
 
 def test_a_smaller_run_that_fails_otherwise_does_not_count() -> None:

@@ -6,17 +6,25 @@ attempt is a whole run, and the number of attempts is limited.
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from random import Random
 from typing import Any
 
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.delta_debugging import leave_out
 from multipaxos.instruments.simulation.nemesis.fault_plan import PARTS
 from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.workloads.schedule import Request
 
 ATTEMPTS_MAX = 400
 HALVINGS_MAX = 6
+MISSES_MAX = 50
+"""The search among random selections of requests ends after this many in a row have passed."""
+BY_KINDS = 0.8
+"""The fraction of those selections that leave out whole kinds of requests, if that is possible."""
+RARE_REQUESTS_MAX = 5
+"""A kind with at most this many requests, such as an operator's, is never left out as a whole."""
 
 
 @dataclass
@@ -37,11 +45,11 @@ class Shrinking:
 
     def smallest(self) -> RunPlan:
         """Try all ways to make the plan smaller, again and again, until none helps."""
+        if self.plan.has_redis_clients:
+            self._leave_out_at_random()
         before = None
         while self.plan != before and self.attempts < self.attempts_max:
             before = self.plan
-            if self.plan.has_redis_clients:
-                self._leave_out_kinds()
             self._take_shorter_runs()
             if self.plan.has_redis_clients:
                 # With Redis clients, requests take most of a run's time, so remove requests before
@@ -103,17 +111,38 @@ class Shrinking:
         numbers += tuple(step.number for step in self.plan.step_schedule())
         leave_out(numbers, lambda kept: self._accepts(kept_faults=kept))
 
-    def _leave_out_kinds(self) -> None:
+    def _leave_out_at_random(self) -> None:
         """
-        Try to leave out all requests of one kind, such as all pipelines; the commonest kind first.
+        Keep trying random selections of the requests, each at a slightly different rate.
 
-        The few requests that matter may lie anywhere in a run, so leaving out a half seldom works.
+        A race between clients needs luck as well as the right requests, and leaving out any request
+        changes the timing of the others. So a selection that passes once may still hold the cause.
+        Another rate moves all requests by some milliseconds, and gives the race another chance.
         """
-        counts = Counter(request.command[0] for request in self.plan.request_schedule())
-        for kind, _ in counts.most_common():
-            others = (one for one in self.plan.request_schedule() if one.command[0] != kind)
-            self._accepts(kept_requests=tuple(one.number for one in others))
+        rng, rate, misses = Random(self.plan.seed), self.plan.rate, 0
+        requests = self.plan.request_schedule()
+        while len(requests) > 1 and misses < MISSES_MAX:
+            kept = tuple(request.number for request in _selection(requests, rng))
+            if self._accepts(kept_requests=kept, rate=float(f"{rate * rng.uniform(0.98, 1):.4g}")):
+                requests, misses = self.plan.request_schedule(), 0
+            else:
+                misses += 1
 
     def _leave_out_requests(self) -> None:
         numbers = tuple(request.number for request in self.plan.request_schedule())
         leave_out(numbers, lambda kept: self._accepts(kept_requests=kept))
+
+
+def _selection(requests: Sequence[Request], rng: Random) -> list[Request]:
+    """
+    Return some of the *requests*, picked at random.
+
+    If there are many, whole kinds of them are left out, such as all pipelines. The requests that
+    remain then give a race as many chances as before, in a much cheaper run.
+    """
+    counts = Counter(request.command[0] for request in requests)
+    common = [kind for kind, count in counts.items() if count > RARE_REQUESTS_MAX]
+    if len(common) > 1 and rng.random() < BY_KINDS:
+        left_out = rng.sample(common, max(1, len(common) * 2 // 3))
+        return [request for request in requests if request.command[0] not in left_out]
+    return sorted(rng.sample(requests, len(requests) * 2 // 3), key=lambda request: request.number)
