@@ -24,14 +24,16 @@ The maximum number of jobs that take turns. Others wait without starting, so the
 class Slices:
     """Runs jobs in turns, each for a few milliseconds per reactor iteration."""
 
-    def __init__(self, clock: Scheduler, jobs_max: int = JOBS_MAX, turn_seconds: float = 0) -> None:
+    def __init__(
+        self, clock: Scheduler, jobs_max: int | None = None, turn_seconds: float = 0
+    ) -> None:
         """
-        Start with no jobs. At most *jobs_max* jobs will take turns, while the others wait.
+        Start with no jobs. At most *jobs_max* jobs (by default JOBS_MAX) will take turns.
 
         Normally, only one job runs in each reactor iteration. But if that job ends, the next job
         may run in the same iteration, provided that less time than *turn_seconds* has been used.
         """
-        self._clock, self._jobs_max, self._turn_seconds = clock, jobs_max, turn_seconds
+        self._clock, self._jobs_max, self._turn_seconds = clock, jobs_max or JOBS_MAX, turn_seconds
         self._jobs: deque[tuple[Steps[Any], Callable[[Any], None]]] = deque()
         """The jobs with their callbacks, in running order. Only the first *jobs_max* take turns."""
         self._is_planned = False
