@@ -1,6 +1,8 @@
 """Redis clients at real servers and proxies. test_bugs_found.py plants the classic mistakes."""
 
+import ast
 import gc
+import inspect
 import os
 import re
 import subprocess
@@ -8,6 +10,7 @@ import sys
 import weakref
 from collections.abc import Callable
 from dataclasses import replace
+from importlib import import_module
 from math import inf
 from pathlib import Path
 from typing import Any
@@ -36,6 +39,7 @@ from multipaxos.machines.keyed import COMMANDS, KeyedMachine
 from multipaxos.proxy.feed import Feed
 from multipaxos.proxy.session import ProxySession
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.serving import backups
 
 pytestmark = pytest.mark.uncounted
 
@@ -75,6 +79,17 @@ def test_each_threshold_exists_and_gets_its_value_back() -> None:
         assert all(original(name) != value for name, value in usual.items())
 
     assert {name: original(name) for name in tight} == usual
+
+
+def test_no_threshold_is_the_default_of_an_argument() -> None:
+    """Python binds a default when it imports the module, so a run could not lower it."""
+    for path in THRESHOLDS:
+        module, _, name = path.rpartition(".")
+        tree = ast.parse(inspect.getsource(import_module(f"multipaxos.{module}")))
+        signatures = [node for node in ast.walk(tree) if isinstance(node, ast.arguments)]
+        defaults = [one for each in signatures for one in (*each.defaults, *each.kw_defaults)]
+
+        assert name not in map(ast.unparse, filter(None, defaults))
 
 
 def transcripts() -> str:
@@ -134,17 +149,23 @@ def without_deletions(right: Method, *arguments: Any) -> Any:
     return tuple((key, value) for key, value in right(*arguments) if value is not None)
 
 
+def rename_last_entry(right: Method, *arguments: Any) -> Any:
+    """Put the last entry of a part of a backup under another name."""
+    part = right(*arguments)
+    return part and [*part[:-1], (f"{part[-1][0]}!", part[-1][1])]
+
+
 def fail(*_: object) -> None:
     """Meet a bug."""
     raise ZeroDivisionError
 
 
 MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
-    "half a transaction": (instead(execution, "_results", stop_halfway), "scripts", 0, "I(9|11) "),
+    "half a transaction": (instead(execution, "_results", stop_halfway), "scripts", 1, "I(9|11) "),
     "always the same page": (
         instead(tree, "bisect_right", lambda *_: 1),
         "collections",
-        3,
+        11,
         "I(11|18) ",
     ),
     "nobody is served": (instead(Want, "served", lambda *_: 0), "waiting", 0, "I(11|15|17) "),
@@ -159,8 +180,14 @@ MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
     "a watcher misses deletions": (
         instead(KeyedMachine, "differences", without_deletions),
         "scripts",
-        17,
+        18,
         "I16 .* has a wrong value",
+    ),
+    "a backup is not the state": (
+        instead(backups, "_cut", rename_last_entry),
+        "scripts",
+        0,
+        "I11 .* the backup of .* is not the state",
     ),
     "scripts are not cached": (
         instead(SourceCache, "remember", lambda *_: None),
@@ -206,7 +233,7 @@ def test_an_internal_error_fails_the_run() -> None:
 
 def test_a_failing_run_shrinks_to_a_few_calls() -> None:
     """They are shown with their replies."""
-    plan = short("scripts", 0, faults="calm", seconds=0.5)
+    plan = short("scripts", 1, faults="calm", seconds=0.5)
 
     with MISTAKES["half a transaction"][0]():
         violation = RandomRun(plan).violation()

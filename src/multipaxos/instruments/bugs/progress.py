@@ -90,10 +90,9 @@ class WaitsForCompany(BaseReplicatedValue):
 @of_progress(
     "window-full-of-bids",
     master=True,
-    # This variety has distant servers, of which one stays deaf when the other faults end.
-    plan=with_redis_clients(
-        "collections", extra=("pipelining",), seconds=0.5, rate=30.0, variety=144
-    ),
+    # This variety has distant servers, of which one stays deaf when the other faults end. A deaf
+    # master keeps proposing only while it has expired keys to remove, which this focus provides.
+    plan=with_redis_clients("scripts", extra=("pipelining",), seconds=0.5, rate=100.0, variety=144),
 )
 class BidsAgainAndAgain(MasterLease):
     """

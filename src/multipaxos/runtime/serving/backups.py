@@ -5,7 +5,7 @@ A backup holds the state after one *link*, which is an entry of the replicated l
 the object that holds a server's copy of that state.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime
 
@@ -149,13 +149,11 @@ def _parts_after(
     yield from parts_of(replica, is_stale=is_stale)
 
 
-def parts_of(
-    replica: BaseReplicatedValue, part_characters: int = PART_CHARACTERS, *, is_stale: bool = False
-) -> Iterator[bytes]:
+def parts_of(replica: BaseReplicatedValue, *, is_stale: bool) -> Iterator[bytes]:
     """Yield a backup of *replica*'s current state in parts, without the final checksum line."""
     snapshot, charter = replica.snapshot, replica.snapshot.charter
     state = snapshot.value
-    entries = iter(flat(state).items()) if isinstance(state, Map) else iter([(None, state)])
+    entries = iter(entries_in(state))
     taken_at = datetime.fromtimestamp(wall_milliseconds() // 1000, UTC)
     rules = Rules(sessions_max=replica.sessions_max) if charter is None else charter.rules
     pages = entry_count(state) - sum(key_counts(state).values())
@@ -174,8 +172,13 @@ def parts_of(
             entries=entry_count(state) if isinstance(state, Map) else 1,
         )
     )
-    while part := _cut(entries, part_characters):
+    while part := _cut(entries, PART_CHARACTERS):
         yield entry_lines(part)
+
+
+def entries_in(state: State) -> Iterable[tuple[str | None, State]]:
+    """Return the keys and values that a backup of *state* has, in no particular order."""
+    return flat(state).items() if isinstance(state, Map) else [(None, state)]
 
 
 def _cut(

@@ -10,6 +10,7 @@ order:
 3. ``node`` and ``proxy`` run the real server and the real proxy. ``transport``, ``reactor``,
    ``threads`` and ``surroundings`` stand in for what those need from the operating system.
 4. ``operator`` and ``lost_replies`` add the faults that only runs with Redis clients have.
+   ``stale_reads`` sends reads to a server at the moment when it lags behind another.
 5. ``run`` puts all of that together. It gives the record to the ``judge``, which checks that a
    single Redis could have given the same replies.
 """

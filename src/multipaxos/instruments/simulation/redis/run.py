@@ -29,6 +29,7 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import HARD_LEVELS
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.redis.connections import Endpoint
+from multipaxos.instruments.simulation.redis.judge.backups import check_backup
 from multipaxos.instruments.simulation.redis.judge.excuses import Excuses
 from multipaxos.instruments.simulation.redis.judge.history import History
 from multipaxos.instruments.simulation.redis.judge.quota import check_quota
@@ -44,6 +45,7 @@ from multipaxos.instruments.simulation.redis.node import ServersPort, SimulatedN
 from multipaxos.instruments.simulation.redis.operator import Restarts, finishing_upgrade
 from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
 from multipaxos.instruments.simulation.redis.record import Connection, Record, Route
+from multipaxos.instruments.simulation.redis.stale_reads import StaleReads
 from multipaxos.instruments.simulation.redis.surroundings import WALL_CLOCKS, RunSurroundings
 from multipaxos.instruments.simulation.redis.transcripts import is_named, transcript_of
 from multipaxos.instruments.simulation.redis.visitors import Visitors
@@ -138,12 +140,15 @@ class RedisRun:
         )
         cluster.build_service = self._build_node
         cluster.watch(self, LostReplies(plan, nemesis, self._proxies))
+        cluster.watch(StaleReads(plan, cluster, self._read))
 
     # -- the servers -------------------------------------------------------------------------------
 
     def _build_node(self, process: Process) -> Action:
         server, around = process.server, self.surroundings
-        rng = Random(f"{self._plan.seed}/{server.uid}/{server.starts}/node")
+        # All processes of a server get the same seed, so that it stays equally slow or fast when a
+        # restart is removed to shrink a failing run.
+        rng = Random(f"{self._plan.seed}/{server.uid}/node")
         process.replica.holds_version = self._plan.first_version is not None
         port = self._ports[server.uid]
         port.node = node = SimulatedNode(process, around.config, rng, self._send_notice)
@@ -257,16 +262,10 @@ class RedisRun:
             resp=visit.resp,
             user=visit.user if has_users else "",
         )
-        return self._visitors.play(visit, endpoint, route, partial(self._spread_news, visit))
+        return self._visitors.play(visit, endpoint, route)
 
-    def _spread_news(self, visit: Visit) -> None:
-        """
-        Send a read command to every server, to expose any server that returns stale data.
-
-        The command is ``visit.news``. If that is empty, nothing is sent.
-        """
-        for port in self._ports.values() if visit.news else ():
-            self._visit(port, "alone", [visit.news], visit.database)
+    def _read(self, uid: PeerID, read: Words, database: int) -> None:
+        self._visit(self._ports[uid], "alone", [read], database)
 
     def _visit(
         self, endpoint: Endpoint, way: str, requests: Sequence[Words], database: int = 0
@@ -407,6 +406,8 @@ class RedisRun:
                 excuses=self._excuses,
                 forgotten=self._forgotten,
             ).check()
+        for connection in self.record.connections:
+            check_backup(connection, self._applied, self._excuses)
 
     def transcript(self, explanation: str = "") -> list[str]:
         """

@@ -5,7 +5,7 @@ A *run* is one simulation. Afterwards, the *judge* checks the replies that the c
 running their commands on a single copy of the data.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -25,8 +25,11 @@ from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLI
 from multipaxos.instruments.simulation.workloads.redis.thresholds import draw_thresholds
 from multipaxos.machines import internal_errors
 from multipaxos.machines.keyspace.databases import DATABASES
+from multipaxos.machines.state_machine import State
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.runtime.node.operator_log import LOGGER
+from multipaxos.runtime.serving.backups import entries_in
+from multipaxos.runtime.storage.backup_file import Entry
 from multipaxos.system.usage import Usage
 
 WALL_CLOCKS = (NOW_MILLISECONDS, NOW_MILLISECONDS - 500, NOW_MILLISECONDS - 3_600_000)
@@ -93,6 +96,8 @@ class RunSurroundings:
             "loop.long_work.in_thread": partial(in_thread, rng),
             "runtime.node.logins.threading": SimpleNamespace(Thread=_thread_at_once),
             "runtime.node.logins.matches": lambda password, known: password == known.encode(),
+            # The order of a backup's entries would otherwise depend on Python's random hashes.
+            "runtime.serving.backups.entries_in": partial(_sorted, entries_in),
             "front_end.port.io_worker.select": SimpleNamespace(epoll=Poll, EPOLLIN=None),
             "front_end.port.file_limit.allowed_connections": lambda connections: connections,
         }
@@ -114,6 +119,10 @@ class RunSurroundings:
         """
         secrets = SimpleNamespace(randbits=lambda _: self._draw)
         return substituted({"front_end.commands.own_commands.secrets": secrets})
+
+
+def _sorted(entries_of: Callable[[State], Iterable[Entry]], state: State) -> list[Entry]:
+    return sorted(entries_of(state))
 
 
 def _thread_at_once(

@@ -49,21 +49,13 @@ class Visitors:
         for visit in self._visits:
             visit.is_stopped = True
 
-    def play(
-        self, visit: Visit, endpoint: Endpoint, route: Route, on_news: Callable[[], None]
-    ) -> Connection:
-        """
-        Begin *visit*, and return its connection.
-
-        The callback *on_news* runs each time that the client has received all replies to a group
-        of pipelined requests. It does not run if the client's last two requests were identical and
-        got identical replies.
-        """
+    def play(self, visit: Visit, endpoint: Endpoint, route: Route) -> Connection:
+        """Begin *visit*, and return its connection."""
         idle = self._idle.setdefault((route, visit.is_scheduled), [])
         idle[:] = [client for client in idle if client.is_connected]
         is_new = visit.way == "question" or not idle
         client = self._connect(endpoint, route, visit) if is_new else idle.pop()
-        self._visits.append(_ActiveVisit(visit, client, idle, self._record, self._time, on_news))
+        self._visits.append(_ActiveVisit(visit, client, idle, self._record, self._time))
         self._visits[-1].begin(_greeting(route) if is_new else [])
         return client.connection
 
@@ -91,7 +83,6 @@ class _ActiveVisit:
     """The pool to which the client returns afterwards."""
     record: Record
     time: VirtualTime
-    on_news: Callable[[], None]
     is_done: bool = False
     is_stopped: bool = False
 
@@ -121,14 +112,11 @@ class _ActiveVisit:
     def _send(self, rounds: Sequence[Sequence[Words]]) -> None:
         if rounds:
             self.client.send(rounds[0], partial(self._answered, rounds[1:]))
-        elif self.visit.way not in ("question", "subscribe", "follow"):
+        elif self.visit.way not in ("question", "subscribe", "follow", "backup"):
             self.is_done = True
             self.idle.append(self.client)
 
     def _answered(self, further: Sequence[Sequence[Words]]) -> None:
-        *earlier, last = self.client.connection.calls[-2:]
-        if not any((one.requests, one.replies) == (last.requests, last.replies) for one in earlier):
-            self._later(0.0, self.on_news)
         self._later(self.visit.pause_seconds, partial(self._send, further))
 
     def _leave(self) -> None:

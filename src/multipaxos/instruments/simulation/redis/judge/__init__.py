@@ -11,7 +11,8 @@ The replicated log already gives the order of all writes, so no search over orde
 4. ``excuses`` knows which errors the simulation's faults and lowered limits explain.
    ``script_caches`` says when NOSCRIPT is no excuse.
 5. ``consistency`` and ``quota`` check the states themselves, whatever the clients have seen.
-6. ``watchers`` checks the changes of keys that MULTIPAXOS WATCH sends to its clients.
+6. ``change_feeds`` checks the changes of keys that MULTIPAXOS WATCH sends to its clients, and
+   ``backups`` checks what MULTIPAXOS BACKUP sends.
 7. ``reports`` checks what the servers say about the cluster once the faults have ended.
 8. ``verdict`` puts these together. It also checks subscribers, and calls that got no reply.
 

@@ -374,6 +374,8 @@ class Ordering:
         outcome = next(self._outcomes(call, at))
         if not fits(call.replies, outcome.replies):
             return f"a single copy would give {shown_replies(outcome.replies)}"
+        if self._step(at).link < call.called.learned:
+            return "only without a link that a server had learned before the call began"
         if not outcome.writes:
             return "only at a moment when an earlier call of its client had not ended"
         return f"the links lack its {' and '.join(map(shown_command, outcome.writes))}"

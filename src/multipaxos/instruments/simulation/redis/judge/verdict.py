@@ -22,6 +22,7 @@ from multipaxos.instruments.invariants.names import (
 from multipaxos.instruments.invariants.shown import shown_command
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.redis.judge import watches
+from multipaxos.instruments.simulation.redis.judge.change_feeds import Watchers
 from multipaxos.instruments.simulation.redis.judge.consistency import check_consistency
 from multipaxos.instruments.simulation.redis.judge.excuses import Excuses
 from multipaxos.instruments.simulation.redis.judge.history import History
@@ -33,10 +34,9 @@ from multipaxos.instruments.simulation.redis.judge.shown import (
     shown_result,
 )
 from multipaxos.instruments.simulation.redis.judge.single_copy import OK, SingleCopy
-from multipaxos.instruments.simulation.redis.judge.watchers import Watchers
 from multipaxos.instruments.simulation.redis.record import Connection, Record, RecordedCall
 from multipaxos.instruments.simulation.redis.replies import Typed
-from multipaxos.instruments.simulation.workloads.redis.visits import FOLLOW, PROPOSE
+from multipaxos.instruments.simulation.workloads.redis.visits import BACKUP, FOLLOW, PROPOSE
 from multipaxos.machines.texts import bytes_of
 
 NILS = None, Typed(b"*", None), Typed(b"_", b"")
@@ -99,13 +99,13 @@ class Verdict:
         Return two lists: the calls with a definite reply, and the calls with an unknown outcome.
 
         A call that was refused for a valid reason, such as a fault, is in neither list. The history
-        must therefore contain no write of that call. Subscriptions, HELLO and MULTIPAXOS WATCH are
-        also left out.
+        must therefore contain no write of that call. Subscriptions, HELLO, MULTIPAXOS WATCH and
+        MULTIPAXOS BACKUP are also left out.
         """
         answered, indeterminate = [], []
         for call in self.record.calls():
             words = call.requests[0]
-            if words[0].endswith((b"SUBSCRIBE", b"HELLO")) or words[:2] == FOLLOW:
+            if words[0].endswith((b"SUBSCRIBE", b"HELLO")) or words[:2] in (FOLLOW, BACKUP):
                 continue
             error = self.excuses.for_error(call)
             if call.returned is None or (error and error.startswith("UNKNOWN")):

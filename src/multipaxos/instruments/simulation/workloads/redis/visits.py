@@ -68,6 +68,7 @@ WAYS: Mapping[str, float] = {
     "publish": 1,
     "subscribe": 0.4,
     "follow": 0.4,
+    "backup": 0.3,
     "question": 1.5,
     "filling": 2,
     "disturbance": 0.2,
@@ -92,6 +93,8 @@ FOLLOW = b"MULTIPAXOS", b"WATCH"
 """The command with which a client follows the changes of keys. Only servers offer it."""
 PROPOSE = b"MULTIPAXOS", b"PROPOSE"
 """The command in which our client library sends another command. Only servers offer it."""
+BACKUP = b"MULTIPAXOS", b"BACKUP"
+"""The command with which a client begins a backup, and fetches its parts. Only servers offer it."""
 LINKS_BACK = (b"0", b"0", b"1", b"10")
 """
 The choices for how many entries of the replicated log a following client begins in the past.
@@ -111,13 +114,6 @@ LEAVING = 0.03
 The fraction of visits whose client is impatient, and so disconnects after a time limit.
 
 Visits that block or subscribe are impatient more often, as set in :func:`draw_visits`.
-"""
-CHECKED_FOR_STALE_READS = (0.0, 0.0, 0.1)
-"""
-Each run picks one of these numbers as the probability that a visit is checked for stale reads.
-
-In that check, whenever the visit's client gets a reply, other clients read the visit's keys at
-every server.
 """
 WITH_TWIN = (0.0, 0.1, 0.3)
 """The choices for the fraction of visits that two clients make at the same time."""
@@ -184,14 +180,6 @@ class Visit(Request):
     """The requests, in groups. A group is sent as a pipeline once the previous one is answered."""
     pause_seconds: float = 0.0
     """The pause between two groups of requests in ``rounds``."""
-    news: Words = ()
-    """
-    A command that checks for stale reads, or an empty tuple if this visit has no such check.
-
-    The command reads this visit's keys. Right after the visit's client gets a reply, other clients
-    send the command to every server. This exposes a server that returns an older state than the
-    visit's client has already seen.
-    """
     has_twin: bool = False
     """Whether a second client races this one, with the same visit at another server or proxy."""
     database: int = 0
@@ -251,7 +239,7 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
     }
     ways["alone"] = ways["alone"] or 1
     databases = rng.choice(((0,), (0,), (0, 0, 1), (1, 15)))
-    proxied, told = rng.choice(mix.proxied), rng.choice(CHECKED_FOR_STALE_READS)
+    proxied = rng.choice(mix.proxied)
     expiring = max(EXPIRING) if lifetimes in mix.families else rng.choice(EXPIRING)
     with_twin = rng.choice(WITH_TWIN)
     visitor = _Visitor(rng, mix, has_usual_pages=has_usual_pages(seed))
@@ -260,7 +248,6 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
         rounds = tuple(map(tuple, visitor.rounds(way)))
         if way in _ON_KEYS and rng.random() < expiring:
             rounds += ((visitor.expiry_for([*chain(*rounds)]),),)
-        is_checked = way == "poll" or rng.random() < told
         is_idle = way in ("wait", "subscribe", "follow") and len(rounds) == 1
         is_leaving = rng.random() < (0.7 if is_idle else 0.2 if way == "wait" else LEAVING)
         yield Visit(
@@ -270,12 +257,11 @@ def draw_visits(requests: Sequence[Request], seed: int, mix: Mix) -> Iterator[Vi
             server_draw=request.server_draw,
             patience_seconds=rng.choice(PATIENCES_SECONDS) if is_leaving else inf,
             rounds=rounds,
-            news=visitor.news_of([*chain(*rounds)]) if is_checked else (),
             pause_seconds=0.0 if way in ("poll", "question") else rng.choice(PAUSES_SECONDS),
             has_twin=way in _ON_KEYS and rng.random() < with_twin,
             database=rng.choice(databases),
             resp=rng.choice((2, 2, 3)),
-            is_proxied=rng.random() < proxied and way not in ("follow", "library"),
+            is_proxied=rng.random() < proxied and way not in ("follow", "library", "backup"),
             user=rng.choice(("app", "app", "limited")),
         )
 
@@ -287,11 +273,16 @@ def flushes_scripts(visit: Visit) -> bool:
 
 def reading_all(state: Entries, database: int) -> list[Words]:
     """Return requests that read every key in one *database* of *state*, whatever the key's type."""
-    keys = _MACHINE.apply(entries_of(state, database), ("KEYS", "*"))[1]
-    assert isinstance(keys, tuple), "that is what KEYS returns"
     reads = [read.encode().split() for read in _READING_ALL]
-    each = ((name, bytes_of(str(key)), *rest) for key in keys for name, *rest in reads)
+    each = ((name, key, *rest) for key in keys_at(0, state, database) for name, *rest in reads)
     return [(b"KEYS", b"*"), *each]
+
+
+def keys_at(time: int, state: Entries, database: int) -> list[bytes]:
+    """Return the keys in one *database* of *state* that have not expired at *time*."""
+    keys = _MACHINE.at(time).apply(entries_of(state, database), ("KEYS", "*"))[1]
+    assert isinstance(keys, tuple), "that is what KEYS returns"
+    return [bytes_of(str(key)) for key in keys]
 
 
 class _Visitor(Drawing):
@@ -349,6 +340,9 @@ class _Visitor(Drawing):
             case "follow":
                 keys = rng.choice(((), (), (b"PREFIX", b"q"), (rng.choice(self._keys),)))
                 return [[(*FOLLOW, rng.choice(LINKS_BACK), b"%d" % END_OF_LINK, *keys)]]
+            case "backup":
+                beginning, next_part = rng.choice((BACKUP, (*BACKUP, b"STALE"))), (*BACKUP, b"NEXT")
+                return [[beginning], *([next_part] * count for count in (2, 8, 32))]
             case "question":
                 return [[one] for one in draw_questions(self, QUESTIONS)]
             case "disturbance":
@@ -457,11 +451,6 @@ class _Visitor(Drawing):
         """Return a PEXPIRE command for a key, if possible one that occurs in *requests*."""
         milliseconds = self.rng.choice(LIFETIMES_MILLISECONDS)
         return b"PEXPIRE", self.keys_in(requests)[0], b"%d" % milliseconds
-
-    def news_of(self, requests: Sequence[Words]) -> Words:
-        """Return a read that shows whether the keys of *requests* exist."""
-        of_all_keys = self.rng.choice(((b"SCAN", b"0", b"COUNT", b"200"), (b"KEYS", b"*")))
-        return of_all_keys if self.rng.random() < 0.1 else (b"EXISTS", *self.keys_in(requests))
 
     def keys_in(self, requests: Sequence[Words]) -> list[bytes]:
         """Return one or two keys, if possible among those that *requests* mention."""

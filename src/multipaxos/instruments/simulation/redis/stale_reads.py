@@ -1,0 +1,66 @@
+"""
+Provokes stale reads, which a client at a random moment would seldom get.
+
+The servers do not learn an entry of the replicated log (a *link*) at the same instant. As soon as
+one of them has, no server may answer from the state before it. So at that instant, clients ask the
+other servers about a key that the link has created, deleted or let expire.
+"""
+
+from collections.abc import Callable
+from random import Random
+
+from composable_paxos import PeerID
+from multipaxos.chain.messages import Envelope
+from multipaxos.instruments.simulation.cluster import SimulatedCluster
+from multipaxos.instruments.simulation.plan import RunPlan
+from multipaxos.instruments.simulation.workloads.redis.declared import Words
+from multipaxos.instruments.simulation.workloads.redis.visits import keys_at
+from multipaxos.machines.keyspace.databases import databases_in
+from multipaxos.machines.keyspace.entries import by_key
+
+READS_OF_ALL_KEYS = ((b"KEYS", b"*"), (b"SCAN", b"0", b"COUNT", b"200"))
+OF_ALL_KEYS = 0.1
+"""The fraction of the reads that ask for all keys. Servers have another code path for those."""
+
+
+class StaleReads:
+    """Observes the servers, and sends reads to those that lag behind."""
+
+    def __init__(
+        self, plan: RunPlan, cluster: SimulatedCluster, send: Callable[[PeerID, Words, int], None]
+    ) -> None:
+        """Keep *send*, which is called with a server, a read command, and the read's database."""
+        self._cluster, self._send, self._until = cluster, send, plan.seconds
+        self._rng = Random(f"{plan.seed}/stale reads")
+        self._learned = 0
+        """How many links the most advanced server has learned."""
+        self._keys: set[tuple[int, bytes]] = set()
+        """The keys that exist after those links, each with its database."""
+
+    def delivered(self, _envelope: Envelope) -> None:
+        """Check for a newly learned link, as soon as the receiver has handled this message."""
+        if self._cluster.time.now < self._until:
+            self._cluster.time.call_later(0.0, self._check_for_link)
+
+    def _check_for_link(self) -> None:
+        instances = {server.uid: server.replica.instance for server in self._cluster.live()}
+        learned = max(instances.values(), default=0)
+        if learned <= self._learned:
+            return
+        before, self._keys, self._learned = self._keys, self._keys_after(learned), learned
+        if changed := sorted(before ^ self._keys):
+            database, key = self._rng.choice(changed)
+            is_of_all = self._rng.random() < OF_ALL_KEYS
+            read = self._rng.choice(READS_OF_ALL_KEYS) if is_of_all else (b"EXISTS", key)
+            for uid, instance in instances.items():
+                if instance < learned:
+                    self._send(uid, read, database)
+
+    def _keys_after(self, links: int) -> set[tuple[int, bytes]]:
+        prefix = self._cluster.invariants.applied.model.prefix(links)
+        state = by_key(prefix.value)
+        return {
+            (database, key)
+            for database in databases_in(state)
+            for key in keys_at(prefix.time, state, database)
+        }
