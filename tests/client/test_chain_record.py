@@ -79,6 +79,20 @@ def test_a_client_that_cannot_write_goes_on(home: Path) -> None:
     assert "was given up" in str(servers.why_over(FIRST, succeeds="", link=9))
 
 
+def test_a_write_that_failed_is_tried_again(home: Path) -> None:
+    """The client learns the members again from time to time."""
+    home.touch()
+    servers = started()
+    servers.follow(SECOND, succeeds=FIRST, link=2000)
+    home.unlink()
+
+    servers.follow(SECOND, succeeds=FIRST, link=2001)
+
+    assert servers.record is not None
+    assert not servers.record.trouble
+    assert not started().follow(FIRST, succeeds="", link=9)
+
+
 def test_a_record_is_found_from_any_working_directory(tmp_path: Path) -> None:
     """The path of the configuration may then lead through a parent."""
     started(tmp_path / "cluster.toml").follow(SECOND, succeeds=FIRST, link=2000)

@@ -73,12 +73,13 @@ class ChainRecord:
         """
         Record in a file that the client now uses *successor*, the cluster's new log.
 
-        If the file cannot be written, no error is raised: the reason is stored in ``self.trouble``.
+        If the file cannot be written, no error is raised: the reason is stored in ``self.trouble``,
+        and the next call tries again.
         """
         known = self._known.get(self._own)
-        if known is not None and known.chain_id == successor.chain_id:
+        if known is not None and known.chain_id == successor.chain_id and not self.trouble:
             return
-        self._known[self._own] = successor
+        self._known[self._own], self.trouble = successor, ""
         try:
             if self._own is None:
                 self.trouble = "this user has no home directory"
