@@ -6,9 +6,11 @@ import subprocess
 import tarfile
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
 from functools import cache
 from io import BytesIO
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 import pytest
@@ -16,9 +18,11 @@ import redis
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, running_cluster
 from tests.live.forked import PYTHON_WITH_LIBRARIES
 from tests.live.growing import Writer
+from tests.live.test_proxy import PLAIN
 
 from multipaxos import connect
 from multipaxos.instruments.cli.processes import ServerProcess, wait_until
+from multipaxos.machines.versions.earlier import NEWEST_VERSION
 from multipaxos.recipes import Lock, Session
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
@@ -29,6 +33,8 @@ BEFORE_QUOTA = "e476841d"
 """The last commit of the second release."""
 BEFORE_STAMPS = "c5f5b02c"
 """The last commit of the third release."""
+SIXTH_RELEASE = "623f67e7"
+"""The last commit of release 0.6.0."""
 FAR_FUTURE = 4_000_000_000_123
 
 OLD_PROGRAM = """
@@ -96,6 +102,59 @@ def test_a_cluster_is_upgraded_server_by_server_while_clients_write(tmp_path: Pa
         assert kept == [str(number) for number in writer.acknowledged]
     finally:
         cluster.end()
+
+
+COUNT_AND_PUSH = "return redis.call('RPUSH', 'queue', redis.call('INCR', 'n'))"
+
+
+def work_through(path: str, rounds: list[int], is_over: Event) -> None:
+    """Use a script, a pop and WATCH through the proxy at *path*; note each round in *rounds*."""
+    pipe: Any
+    with redis.Redis(unix_socket_path=path, **PLAIN) as client, client.pipeline() as pipe:
+        count_and_push = client.register_script(COUNT_AND_PUSH)
+        while not is_over.is_set():
+            number = len(rounds) + 1
+            assert count_and_push() == 1
+            assert client.blpop(["queue"]) == (b"queue", b"%d" % number)
+            pipe.watch("pushed")
+            pipe.multi()
+            with suppress(redis.WatchError):  # A switch of servers may abort it.
+                pipe.set("watched", number).execute()
+            assert client.rpush("pushed", number) == number
+            rounds.append(number)
+
+
+def test_an_old_proxy_serves_its_clients_throughout_an_upgrade(tmp_path: Path) -> None:
+    """They never retry. No write is lost or doubled, and no client is disconnected."""
+    cluster, path = LiveCluster(tmp_path, master=True), str(tmp_path / "s")
+    old_program = program_of(SIXTH_RELEASE, tmp_path)
+    proxy = [*old_program, "proxy", "--config", str(cluster.config_path), "--listen", path]
+    rounds, is_over = list[int](), Event()
+
+    def wait_for_more() -> None:
+        wanted = len(rounds) + 10
+        assert wait_until(lambda: len(rounds) > wanted or work.done(), seconds=WAIT_SECONDS_MAX)
+        assert not work.done(), work.result()
+
+    with ExitStack() as stack:
+        stack.callback(cluster.end)
+        cluster.start(*"ABC", options=["--quiet"], program=old_program)
+        process = stack.enter_context(subprocess.Popen([*proxy, "--timeout", "60"]))
+        threads = stack.enter_context(ThreadPoolExecutor())
+        stack.callback(process.kill)
+        stack.callback(is_over.set)
+        assert wait_until(Path(path).exists, seconds=WAIT_SECONDS_MAX)
+        work = threads.submit(work_through, path, rounds, is_over)
+        for uid in "ABC":
+            wait_for_more()
+            assert cluster.status(uid)["rules"]["machine_version"] == 7
+            cluster.processes[uid].terminate()
+            cluster.start(uid, options=["--quiet"])
+            cluster.wait_until_all_vote(uid)
+        cluster.wait("A", lambda status: status["rules"]["machine_version"] == NEWEST_VERSION)
+        wait_for_more()
+        is_over.set()
+        work.result()
 
 
 def transact(client: "redis.Redis") -> None:
