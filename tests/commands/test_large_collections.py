@@ -328,7 +328,7 @@ def test_a_backup_holds_a_collection_in_small_parts() -> None:
 def test_a_backup_reports_a_collection_as_one_entry() -> None:
     """That is what `backup`, `inspect` and `restore` print, in words and as JSON."""
     state = with_stream(filled(300))
-    header = read_header(next(parts_of(with_state(state).servers["A"].replica)))
+    header = read_header(next(parts_of(with_state(state).servers["A"].replica, 50_000)))
 
     assert header.entries == len(state) > 5
     assert in_words(header).endswith("with 5 entries")

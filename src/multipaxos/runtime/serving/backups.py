@@ -146,10 +146,12 @@ def _parts_after(
     while replica.instance <= link:
         yield None
     require(rights.refusal_of_databases(databases_in(replica.snapshot.value)))
-    yield from parts_of(replica, is_stale=is_stale)
+    yield from parts_of(replica, PART_CHARACTERS, is_stale=is_stale)
 
 
-def parts_of(replica: BaseReplicatedValue, *, is_stale: bool) -> Iterator[bytes]:
+def parts_of(
+    replica: BaseReplicatedValue, part_characters: int, *, is_stale: bool = False
+) -> Iterator[bytes]:
     """Yield a backup of *replica*'s current state in parts, without the final checksum line."""
     snapshot, charter = replica.snapshot, replica.snapshot.charter
     state = snapshot.value
@@ -172,7 +174,7 @@ def parts_of(replica: BaseReplicatedValue, *, is_stale: bool) -> Iterator[bytes]
             entries=entry_count(state) if isinstance(state, Map) else 1,
         )
     )
-    while part := _cut(entries, PART_CHARACTERS):
+    while part := _cut(entries, part_characters):
         yield entry_lines(part)
 
 
