@@ -30,12 +30,18 @@ from multipaxos.instruments.simulation.nemesis.fault_plan import Gone
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.random_run import RandomRun
 from multipaxos.instruments.simulation.redis.substitution import original, substituted
-from multipaxos.instruments.simulation.workloads.redis.thresholds import LIMITS, THRESHOLDS
+from multipaxos.instruments.simulation.workloads.redis.thresholds import (
+    LIMITS,
+    THRESHOLDS,
+    Limit,
+    draw_thresholds,
+)
 from multipaxos.instruments.simulation.workloads.redis.visits import MIXES, WAYS, Visit
 from multipaxos.machines import execution
 from multipaxos.machines.collections import tree
 from multipaxos.machines.commands.waits import Want
 from multipaxos.machines.keyed import COMMANDS, KeyedMachine
+from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.proxy.feed import Feed
 from multipaxos.proxy.session import ProxySession
 from multipaxos.runtime.node.node import Node
@@ -155,6 +161,11 @@ def rename_last_entry(right: Method, *arguments: Any) -> Any:
     return part and [*part[:-1], (f"{part[-1][0]}!", part[-1][1])]
 
 
+def at_once(right: Method, _link: int, *arguments: Any, **options: Any) -> Any:
+    """Take a backup without waiting for the link that it must include."""
+    return right(0, *arguments, **options)
+
+
 def fail(*_: object) -> None:
     """Meet a bug."""
     raise ZeroDivisionError
@@ -186,8 +197,14 @@ MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
     "a backup is not the state": (
         instead(backups, "_cut", rename_last_entry),
         "scripts",
-        0,
+        4,
         "I11 .* the backup of .* is not the state",
+    ),
+    "a backup does not wait for its link": (
+        instead(backups, "_parts_after", at_once),
+        "scripts",
+        18,
+        "I11 .* the backup of .* had learned link",
     ),
     "scripts are not cached": (
         instead(SourceCache, "remember", lambda *_: None),
@@ -288,6 +305,29 @@ def test_a_binary_read_before_the_founding_is_found_in_its_link() -> None:
 
     with instead(RunPlan, "request_schedule", lambda *_: (visit,))():
         assert RandomRun(plan).violation() is None
+
+
+def test_a_write_before_the_founding_is_found_without_its_limit() -> None:
+    """The first release did not know the limit on values, so the server leaves it out."""
+    seed = next(one for one in range(99) if any(map(is_on_values, draw_thresholds(one)[1])))
+    plan = RunPlan(
+        seed=seed, servers=2, state="dictionary", focus="service", faults="none", seconds=1
+    )
+    visit = Visit(
+        number=1,
+        at=0.0,
+        command=("alone",),
+        patience_seconds=inf,
+        rounds=(((b"ZDIFFSTORE", b"z", b"1", b"y"),),),
+    )
+
+    with instead(RunPlan, "request_schedule", lambda *_: (visit,))():
+        assert RandomRun(plan).violation() is None
+
+
+def is_on_values(limit: Limit) -> bool:
+    """Tell whether *limit* lowers the size of values."""
+    return limit.value_bytes_max < VALUE_LIMIT_DEFAULT
 
 
 def test_a_finished_run_is_not_kept_in_memory() -> None:

@@ -211,10 +211,11 @@ def tell_smallest(page: Page, plan: RunPlan, violation: InvariantViolation) -> N
     def tell_attempt(attempts: int, smaller: RunPlan) -> None:
         nonlocal smallest, told_at
         smallest = smaller
+        faults = counted(len(smaller.fault_schedule()), "fault")
+        requests = counted(len(smaller.request_schedule()), "request")
         text = (
             f"shrinking the run: {attempts} of at most {ATTEMPTS_MAX} tries, "
-            f"{len(smaller.fault_schedule())} faults and {len(smaller.request_schedule())} "
-            "requests left; Ctrl+C shows the smallest so far"
+            f"{faults} and {requests} left; Ctrl+C shows the smallest so far"
         )
         status.update(text)
         if not status.console.is_terminal and time.monotonic() >= told_at + SILENT_SECONDS:

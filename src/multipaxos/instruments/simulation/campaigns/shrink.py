@@ -61,7 +61,9 @@ class Shrinking:
             self._leave_out_parts()
             self._leave_out_faults()
             self._leave_out_requests()
-        return self.plan
+        # A shorter run may have lost some of the requests that were kept before.
+        numbers = tuple(request.number for request in self.plan.request_schedule())
+        return replace(self.plan, kept_requests=self.plan.kept_requests and numbers)
 
     def _accepts(self, **changes: Any) -> bool:
         """Apply *changes* to the plan, and keep them if it still violates the same invariant."""

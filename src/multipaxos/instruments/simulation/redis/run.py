@@ -87,6 +87,8 @@ They may have to serve blocked clients, to put back an element that was popped f
 left, or to stop counting the subscribers of a server that has crashed.
 """
 POLL_SECONDS = 0.05
+UNDER_WAY_SECONDS = 0.5
+"""A call without a reply that is older than this is taken to wait on purpose, as BLPOP does."""
 NOTICE_SECONDS = 0.001
 """The latency of a *notice*, a message with which servers exchange their subscriber counts."""
 
@@ -264,8 +266,8 @@ class RedisRun:
         )
         return self._visitors.play(visit, endpoint, route)
 
-    def _read(self, uid: PeerID, read: Words, database: int) -> None:
-        self._visit(self._ports[uid], "alone", [read], database)
+    def _read(self, uid: PeerID, way: str, requests: Sequence[Words], database: int) -> None:
+        self._visit(self._ports[uid], way, requests, database)
 
     def _visit(
         self, endpoint: Endpoint, way: str, requests: Sequence[Words], database: int = 0
@@ -407,7 +409,7 @@ class RedisRun:
                 forgotten=self._forgotten,
             ).check()
         for connection in self.record.connections:
-            check_backup(connection, self._applied, self._excuses)
+            check_backup(connection, self._applied.model, self._excuses)
 
     def transcript(self, explanation: str = "") -> list[str]:
         """
@@ -415,11 +417,17 @@ class RedisRun:
 
         *explanation* is the message that describes why the run failed. If it names a call, that
         call is marked, and only the calls that may concern the same keys are shown.
+
+        The calls of :meth:`finish` are the same in every run. They are shown only if they are
+        named, or were under way when the run failed.
         """
+        recent = self._cluster.time.now - UNDER_WAY_SECONDS
         calls = (
             call
             for call in self.record.calls()
-            if call.called.seconds < self._plan.seconds or is_named(call, explanation)
+            if call.called.seconds < self._plan.seconds
+            or is_named(call, explanation)
+            or (call.returned is None and call.called.seconds > recent)
         )
         return transcript_of([*calls], self._nemesis.struck, explanation)
 

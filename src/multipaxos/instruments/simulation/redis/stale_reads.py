@@ -3,10 +3,11 @@ Provokes stale reads, which a client at a random moment would seldom get.
 
 The servers do not learn an entry of the replicated log (a *link*) at the same instant. As soon as
 one of them has, no server may answer from the state before it. So at that instant, clients ask the
-other servers about a key that the link has created, deleted or let expire.
+other servers about a key that the link has created, deleted or let expire. Some clients
+ask for all keys instead, or begin a backup.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 
 from composable_paxos import PeerID
@@ -14,22 +15,28 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.plan import RunPlan
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
-from multipaxos.instruments.simulation.workloads.redis.visits import keys_at
+from multipaxos.instruments.simulation.workloads.redis.visits import BACKUP, NEXT_PART, keys_at
 from multipaxos.machines.keyspace.databases import databases_in
 from multipaxos.machines.keyspace.entries import by_key
 
-READS_OF_ALL_KEYS = ((b"KEYS", b"*"), (b"SCAN", b"0", b"COUNT", b"200"))
-OF_ALL_KEYS = 0.1
-"""The fraction of the reads that ask for all keys. Servers have another code path for those."""
+READS_OF_ALL_KEYS: tuple[tuple[str, Sequence[Words]], ...] = (
+    ("alone", [(b"KEYS", b"*")]),
+    ("alone", [(b"SCAN", b"0", b"COUNT", b"200")]),
+    ("backup", [BACKUP, NEXT_PART]),
+)
+"""Other reads, for which servers have other code. Each is a kind of visit, and its requests."""
+OF_ALL_KEYS = 0.3
+"""The fraction of the reads that are picked from READS_OF_ALL_KEYS."""
+
+Send = Callable[[PeerID, str, Sequence[Words], int], None]
+"""Sends a read. It gets a server, a kind of visit, the requests, and their database."""
 
 
 class StaleReads:
     """Observes the servers, and sends reads to those that lag behind."""
 
-    def __init__(
-        self, plan: RunPlan, cluster: SimulatedCluster, send: Callable[[PeerID, Words, int], None]
-    ) -> None:
-        """Keep *send*, which is called with a server, a read command, and the read's database."""
+    def __init__(self, plan: RunPlan, cluster: SimulatedCluster, send: Send) -> None:
+        """Prepare to *send* reads for as long as the faults of *plan* last."""
         self._cluster, self._send, self._until = cluster, send, plan.seconds
         self._rng = Random(f"{plan.seed}/stale reads")
         self._learned = 0
@@ -51,10 +58,11 @@ class StaleReads:
         if changed := sorted(before ^ self._keys):
             database, key = self._rng.choice(changed)
             is_of_all = self._rng.random() < OF_ALL_KEYS
-            read = self._rng.choice(READS_OF_ALL_KEYS) if is_of_all else (b"EXISTS", key)
+            of_key = "alone", [(b"EXISTS", key)]
+            way, requests = self._rng.choice(READS_OF_ALL_KEYS) if is_of_all else of_key
             for uid, instance in instances.items():
                 if instance < learned:
-                    self._send(uid, read, database)
+                    self._send(uid, way, requests, database)
 
     def _keys_after(self, links: int) -> set[tuple[int, bytes]]:
         prefix = self._cluster.invariants.applied.model.prefix(links)

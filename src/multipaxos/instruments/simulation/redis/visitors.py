@@ -112,11 +112,16 @@ class _ActiveVisit:
     def _send(self, rounds: Sequence[Sequence[Words]]) -> None:
         if rounds:
             self.client.send(rounds[0], partial(self._answered, rounds[1:]))
-        elif self.visit.way not in ("question", "subscribe", "follow", "backup"):
+        elif self.visit.way == "backup":
+            self.client.leave()  # The server then drops the backup, even if it is unfinished.
+        elif self.visit.way not in ("question", "subscribe", "follow"):
             self.is_done = True
             self.idle.append(self.client)
 
     def _answered(self, further: Sequence[Sequence[Words]]) -> None:
+        reply = self.client.connection.calls[-1].replies[-1]
+        if self.visit.way == "backup" and (reply == b"" or isinstance(reply, Exception)):
+            further = ()
         self._later(self.visit.pause_seconds, partial(self._send, further))
 
     def _leave(self) -> None:

@@ -52,7 +52,7 @@ from multipaxos.machines.keyspace.databases import untagged
 from multipaxos.machines.pipelines import knows_watches
 from multipaxos.machines.state_machine import EXPIRED, Command, Failure
 from multipaxos.machines.texts import bytes_of
-from multipaxos.machines.versions.earlier import with_durations
+from multipaxos.machines.versions.earlier import with_durations, without_limits
 
 T = TypeVar("T")
 
@@ -316,9 +316,7 @@ class Ordering:
         for write in writes:
             while (step := self._step(end)).request and not step.needs_caller:
                 end += 1
-            # Also accept the write with its absolute expiry time replaced by a duration. A server
-            # makes that replacement while it does not know the cluster's state machine version.
-            if step.request != first.request or step.command not in (write, with_durations(write)):
+            if step.request != first.request or step.command not in _forms_of(write):
                 return None
             end += 1
         return end
@@ -379,6 +377,18 @@ class Ordering:
         if not outcome.writes:
             return "only at a moment when an earlier call of its client had not ended"
         return f"the links lack its {' and '.join(map(shown_command, outcome.writes))}"
+
+
+def _forms_of(write: Command) -> Iterator[Command]:
+    """
+    Yield the forms in which the log may hold *write*.
+
+    While a server does not know the cluster's state machine version, it uses a form that every
+    version understands. That form has no limit on the size of values, and no absolute expiry time.
+    """
+    yield write
+    yield with_durations(write)
+    yield with_durations(without_limits(write))
 
 
 def _overdue(candidate: Candidate, step: Step) -> RecordedCall | None:

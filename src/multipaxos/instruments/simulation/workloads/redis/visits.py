@@ -94,7 +94,10 @@ FOLLOW = b"MULTIPAXOS", b"WATCH"
 PROPOSE = b"MULTIPAXOS", b"PROPOSE"
 """The command in which our client library sends another command. Only servers offer it."""
 BACKUP = b"MULTIPAXOS", b"BACKUP"
-"""The command with which a client begins a backup, and fetches its parts. Only servers offer it."""
+"""The command with which a client begins a backup. Only servers offer it."""
+NEXT_PART = *BACKUP, b"NEXT"
+PARTS_MAX = 100
+"""The most parts of a backup that a client asks for. It stops sooner if the backup has ended."""
 LINKS_BACK = (b"0", b"0", b"1", b"10")
 """
 The choices for how many entries of the replicated log a following client begins in the past.
@@ -341,8 +344,7 @@ class _Visitor(Drawing):
                 keys = rng.choice(((), (), (b"PREFIX", b"q"), (rng.choice(self._keys),)))
                 return [[(*FOLLOW, rng.choice(LINKS_BACK), b"%d" % END_OF_LINK, *keys)]]
             case "backup":
-                beginning, next_part = rng.choice((BACKUP, (*BACKUP, b"STALE"))), (*BACKUP, b"NEXT")
-                return [[beginning], *([next_part] * count for count in (2, 8, 32))]
+                return [[rng.choice((BACKUP, (*BACKUP, b"STALE")))], *[[NEXT_PART]] * PARTS_MAX]
             case "question":
                 return [[one] for one in draw_questions(self, QUESTIONS)]
             case "disturbance":
