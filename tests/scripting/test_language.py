@@ -57,6 +57,7 @@ def test_a_result_becomes_a_reply(result: str, resp2: bytes, resp3: bytes | None
         ("redis.setresp(3) or redis.call('get', 'k') == nil", 1),
         ("redis.call('echo', 2^53) .. ' ' .. redis.call('echo', 0.25)", "9007199254740992 0.25"),
         ("redis.call('time')[2] == redis.call('time')[2]", 1),
+        ("#redis.call('time')[1]", 10),
         ("redis.pcall('incrby', 'k', 'x').err", "ERR value is not an integer or out of range"),
         (
             "select(2, pcall(redis.call, 'fcall'))",

@@ -206,7 +206,7 @@ class Node:
         self._majority = MajorityCheck(replica, self.last_heard, clock.seconds)
         self._poll_timer = Timeout()
         self._polls = 0
-        self._started_at: float | None = None
+        self._is_started = False
 
     def _make_driver(self, host: Host, watching: Observer | None) -> Driver:
         """
@@ -237,7 +237,7 @@ class Node:
 
     def start(self) -> None:
         """Start serving."""
-        self._started_at = self.clock.seconds()
+        self._is_started = True
         self.observer.header(
             "server",
             cluster=self.cluster,
@@ -264,7 +264,7 @@ class Node:
 
     def stop(self) -> None:
         """Stop receiving and sending, and close the storage; the reactor closes the sockets."""
-        is_running = self._started_at is not None and not self.driver.halted
+        is_running = self._is_started and not self.driver.halted
         self.driver.stop()
         self.internal_errors.stop()
         self._link_thread.cancel()
@@ -278,15 +278,15 @@ class Node:
         self.close_ports()
         self.requests.admission.close()
         self.messenger.close()
-        if self._started_at is not None:
+        if self._is_started:
             self._mark_storage(is_running=False)
         self.storage.close()
         if is_running:
             self.observer.stopped()
             self.log.note("stop", f"stops after link {self.instance - 1}")
-        elif self._started_at is not None:
+        elif self._is_started:
             self.log.alert("halt", f"has halted by itself, after link {self.instance - 1}")
-        self._started_at = None
+        self._is_started = False
         self.observer.close()
 
     def halt_for(self, error: BaseException | None) -> None:
@@ -341,11 +341,6 @@ class Node:
         """The server's state in words, such as "joining", "serving" or "cut off"."""
         phase = status.phase(self.replica)
         return "cut off" if phase == "serving" and self.contact.why_cut_off else phase
-
-    @property
-    def uptime_seconds(self) -> float:
-        """How long the server has been running."""
-        return 0.0 if self._started_at is None else self.clock.seconds() - self._started_at
 
     def read_stale(self, command: Command) -> Chosen | None:
         """Read from this server's own state; return None while it has no state yet."""
