@@ -21,6 +21,8 @@ ATTEMPTS_MAX = 400
 HALVINGS_MAX = 6
 MISSES_MAX = 50
 """The search among random selections of requests ends after this many in a row have passed."""
+FEW_REQUESTS = 3
+"""That search also ends when no more than this many requests are left."""
 BY_KINDS = 0.8
 """The fraction of those selections that leave out whole kinds of requests, if that is possible."""
 RARE_REQUESTS_MAX = 5
@@ -45,11 +47,11 @@ class Shrinking:
 
     def smallest(self) -> RunPlan:
         """Try all ways to make the plan smaller, again and again, until none helps."""
-        if self.plan.has_redis_clients:
-            self._leave_out_at_random()
         before = None
         while self.plan != before and self.attempts < self.attempts_max:
             before = self.plan
+            if self.plan.has_redis_clients:
+                self._leave_out_at_random()
             self._take_shorter_runs()
             if self.plan.has_redis_clients:
                 # With Redis clients, requests take most of a run's time, so remove requests before
@@ -121,9 +123,9 @@ class Shrinking:
         changes the timing of the others. So a selection that passes once may still hold the cause.
         Another rate moves all requests by some milliseconds, and gives the race another chance.
         """
-        rng, rate, misses = Random(self.plan.seed), self.plan.rate, 0
+        rng, rate, misses = Random(self.attempts), self.plan.rate, 0
         requests = self.plan.request_schedule()
-        while len(requests) > 1 and misses < MISSES_MAX:
+        while len(requests) > FEW_REQUESTS and misses < MISSES_MAX:
             kept = tuple(request.number for request in _selection(requests, rng))
             if self._accepts(kept_requests=kept, rate=float(f"{rate * rng.uniform(0.98, 1):.4g}")):
                 requests, misses = self.plan.request_schedule(), 0
