@@ -10,12 +10,13 @@ from multipaxos.chain.links import Link, updates_in
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.bugs.bug import bug, with_redis_clients
 from multipaxos.instruments.bugs.waiting import of_waiting
-from multipaxos.instruments.invariants.names import LINEARIZABLE
+from multipaxos.instruments.invariants.names import APPLIED_ONCE, LINEARIZABLE
 
 
 @bug(
     "script-not-run-again",
-    breaks=(LINEARIZABLE,),
+    # On the newer state the script may make other writes, so the kept ones can match no request.
+    breaks=(LINEARIZABLE, APPLIED_ONCE),
     # The plan has no master, so the servers compete. A script's proposal then often loses to
     # another server's, which this bug needs in order to show.
     plan=with_redis_clients("scripts"),
