@@ -37,9 +37,12 @@ class Watched:
         self.now = 10.0
         self.replica = replica or server()
         self.asked: list[str] = []
+        self.helpers: list[str] = []
         seconds: Callable[[], float] = lambda: self.now  # noqa: E731
         log = OperatorLog(self.replica, seconds)
-        self.contact = Contact(self.replica, seconds, ask=self.asked.append, log=log)
+        self.contact = Contact(
+            self.replica, seconds, ask=self.asked.append, ask_for_help=self.helpers.append, log=log
+        )
 
     def hear(self, uid: str, message: Any = None, **envelope: Any) -> None:
         """Let *uid* send *message*, by default an answer."""
@@ -127,6 +130,18 @@ def test_a_server_that_stands_behind_its_peers_is_cut_off() -> None:
         assert not any(lagging.poll(3, "BC", instance=900))
 
 
+def test_a_server_that_stands_behind_asks_the_furthest_peer_for_help() -> None:
+    """One that is level with its peers asks nobody."""
+    watched = Watched()
+    watched.poll(answering="BC")
+    assert watched.helpers == []
+
+    watched.hear("B", instance=800)
+    watched.poll(1, "C", instance=900)
+
+    assert watched.helpers == ["C"]
+
+
 def test_a_pause_does_not_count_as_unanswered_time() -> None:
     """After a long sleep, the server first asks its peers again."""
     paused = Watched()
@@ -167,6 +182,7 @@ class WatchedDriver(Driver):
             self.replica,
             self.clock.seconds,
             ask=lambda uid: self.run(self.replica.ask_where, uid),
+            ask_for_help=lambda uid: self.run(self.replica.ask_for_help, uid),
             log=OperatorLog(self.replica, self.clock.seconds),
         )
         super().start()

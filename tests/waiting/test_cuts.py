@@ -11,6 +11,7 @@ import pytest
 from tests.servers.cluster import UIDS, Cluster
 
 from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
+from multipaxos.chain.settings import Settings
 from multipaxos.cli.alarms import alarm_lines
 from multipaxos.client.member_list import read_member_list
 from multipaxos.embedding.keeper import Keeper
@@ -173,6 +174,22 @@ def test_a_server_that_gets_answers_but_no_links_is_not_healthy(
 
     assert_healthy(cluster, observed, {*UIDS} - {stuck})
     assert cluster.servers[stuck].why_not_ready() == STALLED
+
+
+def test_a_server_that_missed_the_last_link_fetches_it_and_stays_healthy() -> None:
+    """An idle cluster without a master sends nothing but probes for a long time."""
+    cluster = Cluster(has_master=False, settings=Settings(sync_seconds=600, compare_seconds=600))
+    behind = cluster.servers["C"]
+    cluster.deaf.add("C")
+    cluster.ask("SET k v", "A")
+    cluster.deaf.clear()
+    assert behind.instance < cluster.servers["A"].instance
+
+    for _ in range(2 * NOTICE_SECONDS):
+        cluster.run(1)
+        assert behind.why_not_ready() is None
+
+    assert behind.instance == cluster.servers["A"].instance
 
 
 def test_a_deaf_follower_does_not_announce_itself_as_master(cluster: Cluster) -> None:

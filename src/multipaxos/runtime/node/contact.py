@@ -73,12 +73,18 @@ class Contact:
         seconds: Callable[[], float],
         *,
         ask: Callable[[PeerID], None],
+        ask_for_help: Callable[[PeerID], None],
         log: OperatorLog,
     ) -> None:
-        """Monitor *replica*. *seconds* returns the current time; *ask* sends a probe to a peer."""
+        """
+        Monitor *replica*. *seconds* returns the current time.
+
+        *ask* sends a probe to a peer. *ask_for_help* asks a peer for the links that we have missed.
+        """
         self.why_cut_off: str | None = None
         """Why the server is unhealthy: NO_MAJORITY, STALLED or OUTSIDER. None if it is healthy."""
         self._replica, self._seconds, self._ask, self._log = replica, seconds, ask, log
+        self._ask_for_help = ask_for_help
         self._in_touch_at = seconds()
         """When the server last counted as healthy."""
         self._answers: dict[PeerID, Answer] = {}
@@ -153,6 +159,10 @@ class Contact:
         self._judge()
         if replica.chain_id:
             self._log_peers()
+        if replica.chain_id and self._stalled_polls:
+            # In an idle cluster, no other message may come before we would count as unhealthy.
+            answers = self._current_answers()
+            self._ask_for_help(max(answers, key=lambda uid: answers[uid].instance))
         for uid, polls in tuple(self._silent_polls.items()):
             if polls >= QUIET_POLLS or uid not in self._answers:
                 self._ask(uid)

@@ -148,7 +148,13 @@ class Node:
         )
         self.messenger.blocked_streams.on_change = self.log.stream_changed
         self.last_heard = self.messenger.last_heard  # The time of each peer's last message.
-        self.contact = Contact(replica, clock.seconds, ask=self._ask_where, log=self.log)
+        self.contact = Contact(
+            replica,
+            clock.seconds,
+            ask=self._ask_where,
+            ask_for_help=self._ask_for_help,
+            log=self.log,
+        )
         self.health = Health(replica, self.messenger, clock.seconds)
         self._saves = self.health.saves.counts
         self.key_watch = KeyWatch(self.config, self.messenger.seals, reactor, tell)
@@ -609,6 +615,9 @@ class Node:
 
     def _ask_where(self, uid: PeerID) -> None:
         self.driver.run(self.replica.ask_where, uid)
+
+    def _ask_for_help(self, uid: PeerID) -> None:
+        self.driver.run(self.replica.ask_for_help, uid)
 
     def _ask_around(self) -> None:
         self.driver.run(self.replica.ask_around)
