@@ -144,7 +144,8 @@ class Contact:
         """
         Decide anew whether this server is cut off, and probe the peers that are due.
 
-        The server calls this every *retransmit_seconds*.
+        A server that is stuck behind its peers also asks for the links that it has missed. The
+        server calls this every *retransmit_seconds*.
         """
         replica = self._replica
         self._polled_at.append(self._seconds())
@@ -159,10 +160,7 @@ class Contact:
         self._judge()
         if replica.chain_id:
             self._log_peers()
-        if replica.chain_id and self._stalled_polls:
-            # In an idle cluster, no other message may come before we would count as unhealthy.
-            answers = self._current_answers()
-            self._ask_for_help(max(answers, key=lambda uid: answers[uid].instance))
+            self._catch_up()
         for uid, polls in tuple(self._silent_polls.items()):
             if polls >= QUIET_POLLS or uid not in self._answers:
                 self._ask(uid)
@@ -230,6 +228,17 @@ class Contact:
             self.why_cut_off = STALLED
         else:
             self.why_cut_off = None
+
+    def _catch_up(self) -> None:
+        """
+        If this server is stuck behind its peers, ask the most advanced one for the missing links.
+
+        Other messages would start that too, but an idle cluster sends few. This server could
+        count as unhealthy before the next one arrives.
+        """
+        if self._stalled_polls:
+            answers = self._current_answers()
+            self._ask_for_help(max(answers, key=lambda uid: answers[uid].instance))
 
     def _stands_behind(self) -> bool:
         """Tell whether a peer is ahead, and this server has not advanced since the last poll."""
