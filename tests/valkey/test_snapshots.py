@@ -4,6 +4,7 @@ import pytest
 from tests.valkey.world import Host, World, size_of
 
 from multipaxos.valkey import snapshots
+from multipaxos.valkey.replication import Dump
 
 MIB = 2**20
 VALUE = "x" * (MIB // 8)
@@ -128,3 +129,21 @@ def test_snapshot_that_does_not_fit_stops_growth(world: World) -> None:
 
     assert not primary.valkey.is_full
     assert "copy" in world.load_anew()
+
+
+def test_file_that_is_older_than_the_log_is_no_snapshot(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """If Valkey is already writing a file for a client's SYNC, it gives the keeper that one too."""
+    primary = world.start()
+    files = [world.loop.run_until_complete(primary.valkey.dump())]
+    dump = primary.valkey.dump
+
+    async def shared_dump() -> Dump:
+        return files.pop() if files else await dump()
+
+    monkeypatch.setattr(primary.valkey, "dump", shared_dump)
+    keys = world.write(primary, long="x" * LOG_BYTES_MIN)
+    world.run_until(lambda: primary.keeper.counts["snapshots"])
+
+    assert world.load_anew() == keys

@@ -89,6 +89,9 @@ class Snapshots:
     async def _store_snapshot(self) -> None:
         term, before = self.term, self.term.head
         async with aclosing(await self.valkey.dump()) as dump:
+            if dump.offset < before.offset:
+                # The writes between that file and the start of the new log would be lost.
+                raise ValkeyError("Valkey has offered an older file, which a client had asked for")
             self._tried_at = before.offset
             cost = cost_of(dump.size, keys=dump.size // CHUNK_BYTES + 1)
             if cost + before.snapshot_cost + before.log_cost > PEAK_SHARE * self._quota_bytes:

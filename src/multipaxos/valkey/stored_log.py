@@ -259,6 +259,7 @@ class Term:
         async with self._turn:
             head = self.head
             assert snapshot.offset <= head.offset, "the snapshot has writes that the log lacks"
+            assert snapshot.offset >= snapshot.log_start.offset, "a gap follows the snapshot"
             await self._write(
                 snapshot=snapshot,
                 parts=replace(head.parts.completed(), first=head.parts.end),
