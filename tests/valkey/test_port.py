@@ -135,3 +135,17 @@ def test_valkey_is_not_read_faster_than_its_client(world: World) -> None:
 
     assert upstream.transport.is_read
     assert len(client.transport.written) == HELD_BYTES_MAX + 1
+
+
+def test_new_client_is_not_passed_on_to_a_silent_primary(world: World) -> None:
+    """A frozen primary still accepts connections, and they would close at the takeover."""
+    primary, standby = world.start(), world.start()
+    world.kill(primary)
+    world.run(1.3)
+
+    client = connect(world, standby)
+    client.data_received(b"PING\r\n")
+    world.run(3)
+
+    assert not client.transport.is_closed
+    assert client.other.transport.written == b"PING\r\n"

@@ -22,6 +22,8 @@ from multipaxos.valkey.standby import POLL_SECONDS, Silence, Standby, found
 from multipaxos.valkey.stored_log import StoredLog, Term
 from multipaxos.valkey.tasks import until_one_ends
 
+DOUBT_SECONDS = 1.0
+"""New clients wait while the primary has been silent for this long, as it may be about to go."""
 RESIGN_SECONDS = 2.0
 DRAIN_SECONDS = 5.0
 """How long a primary that stops waits for the replies that are under way."""
@@ -49,7 +51,6 @@ class Keeper:
         self.counts = Counter[str]()
         self._log, self._timeout_seconds = log, timeout_seconds
         self._has_valkey = False
-        self._is_primary_silent = False
 
     def why_not_ready(self) -> str | None:
         """Return None if clients are served, and this keeper could take over if it has a Valkey."""
@@ -59,7 +60,7 @@ class Keeper:
             return None
         if self._has_valkey and not (self.standby and self.standby.is_ready):
             return "its Valkey has yet to load the data"
-        if self._is_primary_silent or not (self.port.head and self.port.head.primary):
+        if not self.port.has_primary:
             return "there is no primary"
         if self.port.other_primary is None:
             return "the primary has advertised the same address as this keeper"
@@ -67,11 +68,10 @@ class Keeper:
 
     async def watch_primary(self) -> NoReturn:
         """Tell the port who the primary is."""
-        silence, known = Silence(), None
+        silence, known = Silence(DOUBT_SECONDS), None
         while True:
             head = await self.stored.head()
-            self.port.follow(head)
-            self._is_primary_silent = head is None or silence.is_vacant(head)
+            self.port.follow(head, has_primary=head is not None and not silence.is_vacant(head))
             if head and head.term != known and (primary := self.port.other_primary):
                 known, address = head.term, str(Address(host=primary.host, port=primary.port))
                 self._log.note("follows", f"passes clients on to {address}", primary=address)

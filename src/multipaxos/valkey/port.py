@@ -238,6 +238,8 @@ class Port:
         self.on_accept = on_accept
         self.clients: set[Client] = set()
         self.head: Head | None = None
+        self.has_primary = False
+        """Whether the head names a primary that has shown lately that it lives."""
         self.gate: Gate | None = None
         """The gate, while this keeper is the primary."""
         self.trouble = ""
@@ -247,9 +249,9 @@ class Port:
 
     @property
     def other_primary(self) -> Primary | None:
-        """The primary, if there is one and it has another address than ours."""
+        """The primary, if one lives and has another address than ours."""
         primary, own = self.head and self.head.primary, self._own
-        if not primary or (own.host, own.port) == (primary.host, primary.port):
+        if not (primary and self.has_primary) or (own.host, own.port) == (primary.host, primary.port):
             return None
         return primary
 
@@ -258,16 +260,17 @@ class Port:
         """Whether clients wait because the primary cannot be reached."""
         return bool(self.trouble) and any(client.other is None for client in self.clients)
 
-    def follow(self, head: Head | None) -> None:
+    def follow(self, head: Head | None, *, has_primary: bool) -> None:
         """Take the *head* that was just read. Unless we are the primary, it says who is."""
         before, self.head = self.head, head
+        self.has_primary = has_primary and _way_in(head) is not None
         if self.gate is None and _way_in(before) != _way_in(head):
             self.trouble = ""
             self._close_joined()
 
     def lead(self, gate: Gate | None) -> None:
         """Send new clients through *gate*, or with None to whoever becomes the next primary."""
-        self.gate, self.head, self.trouble = gate, None, ""
+        self.gate, self.head, self.has_primary, self.trouble = gate, None, False, ""
         self._close_joined()
 
     def stop_reading(self) -> None:
@@ -324,13 +327,13 @@ class Port:
     async def _dial(self, client: Client, primary: Primary, gate: Gate | None) -> End:
         loop = asyncio.get_running_loop()
         if gate is not None:
-            inner = connect_to(gate.valkey.socket)
-            return (await loop.create_unix_connection(partial(ToValkey, client, gate), sock=inner))[
-                1
-            ]
-        tls = self._trust() if primary.uses_tls else None
-        make = partial(ToPrimary, client)
-        return (await loop.create_connection(make, primary.host, primary.port, ssl=tls))[1]
+            end: End = ToValkey(client, gate)
+            await loop.create_unix_connection(lambda: end, sock=connect_to(gate.valkey.socket))
+        else:
+            end = ToPrimary(client)
+            tls = self._trust() if primary.uses_tls else None
+            await loop.create_connection(lambda: end, primary.host, primary.port, ssl=tls)
+        return end
 
     def _close_joined(self) -> None:
         for client in [*self.clients]:

@@ -21,13 +21,14 @@ EMPTY_RDB = b"REDIS0009\xff" + bytes(8)
 class Silence:
     """Measures for how long the head has not changed, although the cluster has answered."""
 
-    def __init__(self) -> None:
+    def __init__(self, limit_seconds: float) -> None:
+        self._limit_seconds = limit_seconds
         self._head: Head | None = None
         self._seconds = 0.0
         self._seen_at = 0.0
 
     def is_vacant(self, head: Head) -> bool:
-        """Take the *head* that was just read, and tell whether to take over."""
+        """Take the *head* that was just read, and tell whether the primary seems to be gone."""
         now = asyncio.get_running_loop().time()
         # While the cluster does not answer us, it may not answer the primary either. So a long
         # time between two reads counts only a little.
@@ -35,7 +36,7 @@ class Silence:
         self._seconds = self._seconds + passed if head == self._head else 0.0
         self._head, self._seen_at = head, now
         has_resigned = head.primary is None and head.snapshot is not None
-        return has_resigned or self._seconds >= SILENCE_SECONDS
+        return has_resigned or self._seconds >= self._limit_seconds
 
 
 class Standby:
@@ -52,7 +53,7 @@ class Standby:
         snapshot = first.snapshot
         assert snapshot is not None
         await self.valkey.load(self.stored.parts(first), size=snapshot.size, offset=snapshot.offset)
-        position, silence = snapshot.log_start, Silence()
+        position, silence = snapshot.log_start, Silence(SILENCE_SECONDS)
         while True:
             if (head := await self.stored.head()) is None:
                 raise KeeperError("its keys were deleted from the cluster")
@@ -76,7 +77,7 @@ class Standby:
 
     async def _first_head(self) -> Head:
         """Return a head that has a snapshot. If nobody stores a first one, store an empty one."""
-        silence = Silence()
+        silence = Silence(SILENCE_SECONDS)
         while True:
             head = await self.stored.head()
             if head is not None and head.snapshot is not None:
