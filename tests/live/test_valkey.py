@@ -308,6 +308,22 @@ def test_clients_wait_while_valkey_accepts_none(start: Start, tmp_path: Path) ->
         assert {client.recv(100) for client in clients} == {b"+PONG\r\n"}
 
 
+def test_client_hears_why_valkey_has_closed(start: Start) -> None:
+    """The request may reach the keeper before Valkey's error does, and then cannot be sent."""
+    keeper = start()
+
+    with keeper.client(single_connection_client=True) as first, ExitStack() as stack:
+        first.config_set("maxclients", 1)
+        keeper.process.send_signal(signal.SIGSTOP)
+        address = "127.0.0.1", keeper.port
+        clients = [stack.enter_context(socket.create_connection(address)) for _ in range(20)]
+        for client in clients:
+            client.sendall(b"PING\r\n")
+        keeper.process.send_signal(signal.SIGCONT)
+
+        assert {one.recv(100) for one in clients} == {b"-ERR max number of clients reached\r\n"}
+
+
 @pytest.mark.skipif(not shutil.which("redis-cli"), reason="it needs redis-cli")
 def test_rdb_file_can_be_written_and_be_a_start(start: Start, tmp_path: Path, name: str) -> None:
     """The copy is an independent Valkey. An import neither replaces data nor takes a bad file."""

@@ -40,6 +40,8 @@ RETRY_SECONDS = 0.02
 NO_GROWTH = {"maxmemory-policy": "noeviction", "maxmemory": "1"}
 """With these settings, Valkey refuses just the commands that may need more memory."""
 NOTIFICATIONS = "notify-keyspace-events"
+OWN_DOINGS = ("Reading config from stdin", "WARNING: the new maxmemory value set via CONFIG SET (1) ")
+"""Valkey's lines about what the keeper has done itself. They would only puzzle the operator."""
 PR_SET_PDEATHSIG = 1
 
 
@@ -305,7 +307,8 @@ async def _relay(process: asyncio.subprocess.Process, log: Log) -> None:
     while not process.stdout.at_eof():
         with suppress(ValueError):  # The line is too long.
             line = (await process.stdout.readline()).decode(errors="replace").strip()
-            if text := re.sub(r"^\d+:\w \d+ \w+ \d+ [\d:.]+ . ", "", line):
+            text = re.sub(r"^\d+:\w \d+ \w+ \d+ [\d:.]+ . ", "", line)
+            if text and not text.startswith(OWN_DOINGS):
                 log.note("valkey", f"Valkey says: {text}")
 
 

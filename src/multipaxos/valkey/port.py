@@ -209,6 +209,10 @@ class ToValkey(End):
 
     @override
     def connection_lost(self, exc: Exception | None) -> None:
+        if exc is not None:
+            # After a failed write, asyncio reads no more. But Valkey may have said why it closed.
+            with suppress(OSError), self.transport.get_extra_info("socket").dup() as rest:
+                self.data_received(rest.recv(HELD_BYTES_MAX))
         self._gate.hold(lambda _: self._client.transport.close(), b"")
 
     def _deliver(self, output: bytes) -> None:
