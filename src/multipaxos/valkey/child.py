@@ -40,7 +40,10 @@ RETRY_SECONDS = 0.02
 NO_GROWTH = {"maxmemory-policy": "noeviction", "maxmemory": "1"}
 """With these settings, Valkey refuses just the commands that may need more memory."""
 NOTIFICATIONS = "notify-keyspace-events"
-OWN_DOINGS = ("Reading config from stdin", "WARNING: the new maxmemory value set via CONFIG SET (1) ")
+OWN_DOINGS = (
+    "Reading config from stdin",
+    "WARNING: the new maxmemory value set via CONFIG SET (1) ",
+)
 """Valkey's lines about what the keeper has done itself. They would only puzzle the operator."""
 PR_SET_PDEATHSIG = 1
 

@@ -254,8 +254,8 @@ class Port:
     @property
     def other_primary(self) -> Primary | None:
         """The primary, if one lives and has another address than ours."""
-        primary, own = self.head and self.head.primary, self._own
-        if not (primary and self.has_primary) or (own.host, own.port) == (primary.host, primary.port):
+        primary, own = self.has_primary and self.head and self.head.primary, self._own
+        if not primary or (own.host, own.port) == (primary.host, primary.port):
             return None
         return primary
 
