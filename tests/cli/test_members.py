@@ -1,6 +1,8 @@
 """What the commands about members, rules and disasters say, and what they refuse."""
 
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -12,9 +14,9 @@ from multipaxos.cli.entry import FailedError
 from multipaxos.cli.members import lines_of
 from multipaxos.cli.recover import survivor_of, write_down
 from multipaxos.cli.status import lines_of as status_lines_of
-from multipaxos.cli.targets import Targets
+from multipaxos.cli.targets import Server, Targets
 from multipaxos.client import Member, NotReachableError
-from multipaxos.configuration.config import load_config
+from multipaxos.configuration.config import built_in_config, load_config
 
 WHERE = ["--peer", "10.0.0.4:7101", "--client", "10.0.0.4:7001"]
 
@@ -107,6 +109,10 @@ def test_best_survivor_has_the_highest_link_and_then_the_highest_acceptance() ->
         ({"A": status(-1, chain="")}, "No server that answers has a chain"),
         ({"A": status(3), "B": status(4, chain="new")}, "A has old; B has new. Stop those"),
         (dict.fromkeys("ABC", status(3)), "A, B, C answer, which is enough of A, B, C, D, E"),
+        (
+            {"C": status(3, members=[{"uid": "C", "votes": True}])},
+            "C answers and is the only member, which is enough to continue without loss.",
+        ),
     ],
 )
 def test_recovery_is_refused_with_the_reason(found: dict[str, Any], said: str) -> None:
@@ -115,6 +121,29 @@ def test_recovery_is_refused_with_the_reason(found: dict[str, Any], said: str) -
         survivor_of(found)
 
     assert said in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    "heard_by_b, code, said", [("BCD", 1, "A, B, C, D answer"), ("B", 3, "Nothing was done")]
+)
+def test_recovery_counts_the_members_that_only_a_survivor_hears(
+    monkeypatch: pytest.MonkeyPatch, heard_by_b: str, code: int, said: str
+) -> None:
+    """The operator reaches only A and B. A is cut off, but B may still decide with C and D."""
+    members = [{"uid": uid, "votes": True, "peer": None, "client": None} for uid in "ABCDE"]
+    found = {uid: status(3, uid=uid, members=members) for uid in "AB"}
+    ports = {server.client.port: uid for uid, server in built_in_config(3).servers.items()}
+
+    def client(_: Targets, server: Server) -> AbstractContextManager[object]:
+        heard = {"A": "A", "B": heard_by_b}[ports[server.endpoint[1]]]
+        return nullcontext(SimpleNamespace(voters_heard=lambda **_: [*heard]))
+
+    monkeypatch.setattr("multipaxos.cli.statuses.ask_all", lambda _: found)
+    monkeypatch.setattr(Targets, "client", client)
+
+    result = CliRunner().invoke(main, ["recover"])
+
+    assert (result.exit_code, said in result.output) == (code, True), result.output
 
 
 @pytest.mark.parametrize("via, is_told", [("10.0.0.1:7001", True), ("10.9.9.9:7001", False)])

@@ -5,10 +5,12 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from tests.live.cluster import WAIT_SECONDS_MAX
 from tests.live.growing import GrowingCluster
 
 from multipaxos import cli
 from multipaxos.cli import old_servers
+from multipaxos.instruments.cli.processes import wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
@@ -55,13 +57,17 @@ def test_an_abandoned_chain_is_backed_up_only_on_request(cluster: GrowingCluster
     assert "with 0 entries" in cluster.run("backup", str(file), "--force", "--via=A", lists="AB")[1]
 
 
-def test_a_restore_spares_servers_that_still_decide_and_a_copy_stops_none(tmp_path: Path) -> None:
+def test_a_restore_spares_servers_that_still_decide_and_a_copy_stops_none(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The drill's configuration lists production as its former servers, as after setup --remove."""
+    monkeypatch.setattr(old_servers, "QUESTIONS", 100)  # A busy machine answers late.
     cluster = GrowingCluster(tmp_path, "ABCD", "--state", "dictionary", "--master")
     drill, backup = cluster.config_of("D"), str(tmp_path / "monday")
-    drill.with_suffix(".former").write_text("".join(f"{cluster.servers[u].peer}\n" for u in "ABC"))
 
-    def restore(folder: str, *options: str) -> str:
+    def restore(folder: str, *options: str, former: str = "ABC") -> str:
+        peers = (f"{cluster.servers[uid].peer}\n" for uid in former)
+        drill.with_suffix(".former").write_text("".join(peers))
         where = [f"--config={drill}", f"--state-dir={tmp_path / folder}"]
         return CliRunner().invoke(cli.main, ["restore", backup, "D", *where, *options]).output
 
@@ -72,7 +78,12 @@ def test_a_restore_spares_servers_that_still_decide_and_a_copy_stops_none(tmp_pa
         assert cluster.run("backup", backup, lists="ABC")[0] == 0
 
         assert "the old cluster still runs" in restore("state")
-        assert "done" in restore("unused", "--force")
+        # A alone is no majority, but it knows of one, unless the machine has just stalled.
+        assert wait_until(
+            lambda: "the old cluster still runs" in restore("unused", former="A"),
+            seconds=WAIT_SECONDS_MAX,
+        )
+        assert restore("unused", "--force").startswith("done")
         assert "is a copy" in restore("state", "--copy")
         cluster.start("D", lists="D")
         assert "real" in cluster.run("get", "key", lists="D")[1]
@@ -81,8 +92,6 @@ def test_a_restore_spares_servers_that_still_decide_and_a_copy_stops_none(tmp_pa
         assert "real" in cluster.run("get", "key", "--via", "A", lists="ABCD")[1]
         for uid in "BCD":
             cluster.processes[uid].kill()
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(old_servers, "QUESTIONS", 100)  # A busy machine answers late.
-            assert "done" in restore("unused")
+        assert wait_until(lambda: restore("unused").startswith("done"), seconds=WAIT_SECONDS_MAX)
     finally:
         cluster.end()

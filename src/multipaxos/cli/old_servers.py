@@ -35,10 +35,11 @@ def is_open(endpoint: Endpoint) -> bool:
 
 def still_deciding(config: Config, peers: Sequence[Address], chain_id: str) -> list[Address]:
     """
-    Return those of the *peers* that keep *chain_id* or a relative, if they may be a majority.
+    Return those of the *peers* that keep *chain_id* or a relative, unless they cannot decide.
 
-    A member's bulletin names its chain, and counts the voters. A server that takes connections but
-    sends no bulletin counts as a voter too: it may be frozen, or have another key.
+    The *peers* may be only a part of their cluster. So it counts as stopped only if those that run
+    are a minority, and each says in its bulletin that no majority answers it. A server that takes
+    connections but sends no bulletin may be frozen, or have another key.
     """
     with ThreadPoolExecutor() as threads:
         are_open = threads.map(is_open, [peer.endpoint for peer in peers])
@@ -51,8 +52,13 @@ def still_deciding(config: Config, peers: Sequence[Address], chain_id: str) -> l
         for peer, bulletin in told.items()
         if bulletin is None or origin_of(bulletin.chain) == origin_of(chain_id)
     }
-    voters = min((len(bulletin.births) for bulletin in related.values() if bulletin), default=1)
-    return [*related] if len(related) > voters / 2 else []
+    has_stopped = all(
+        bulletin is not None
+        and bulletin.lacks_majority
+        and 2 * len(related) <= len(bulletin.births)
+        for bulletin in related.values()
+    )
+    return [] if has_stopped else [*related]
 
 
 def _bulletin_from(config: Config, peer: Address) -> Bulletin | None:

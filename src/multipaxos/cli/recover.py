@@ -18,15 +18,15 @@ from multipaxos.cli.statuses import (
     Found,
     answered,
     ask_all,
-    ask_everybody,
     has_vote,
     require_an_answer,
+    survey,
     voters_of,
 )
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, OtherServerError, RefusedError
 from multipaxos.configuration.address import ConfigError, address_or_none
-from multipaxos.runtime.node.majority import STILL_ASKING
+from multipaxos.runtime.node.majority import STILL_ASKING, enough_answer
 from multipaxos.trace.unplain import parse_proposal
 
 ASKING_SECONDS_MAX = 30.0
@@ -59,7 +59,7 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
     Exit code 0: the server continues. Exit code 1: the servers refused, or none answered. Exit code
     3: nothing was done, because --accept-loss is missing.
     """
-    targets, answers = ask_everybody(targets)
+    targets, answers = survey(targets)
     require_an_answer(answers)
     statuses = answered(answers)
     best = survivor_of(statuses)
@@ -95,8 +95,8 @@ def survivor_of(found: Mapping[str, Mapping[str, Any]]) -> str:
     """
     Return the server with the newest state, given the statuses *found* of all that answer.
 
-    Raises FailedError if none of them has a chain, if their chains differ, or if enough of them
-    answer to decide links as they are.
+    Raises FailedError if none of them has a chain, if their chains differ, or if enough members
+    answer to decide links as they are. A member also counts if only another server hears it.
     """
     keeping = {uid: status for uid, status in found.items() if status["chain"]}
     if not keeping:
@@ -121,17 +121,14 @@ def _refuse_if_enough(
     keeping: Mapping[str, Mapping[str, Any]], found: Mapping[str, Mapping[str, Any]]
 ) -> None:
     voters, quorums = voters_of(keeping.values())
-    there = [
-        uid
-        for uid, status in found.items()
-        if uid in voters and status["phase"].startswith(("serving", "cut off", "sitting out"))
-    ]
+    phases = ("serving", "cut off", "sitting out")
+    asked = {uid for uid, status in found.items() if status["phase"].startswith(phases)}
+    heard = {uid for status in keeping.values() for uid in status.get("hears", ())}
+    there = [uid for uid in voters if uid in asked | heard]
     if quorums.can_decide(there):
-        raise FailedError(
-            f"Not done: {', '.join(sorted(there))} answer, which is enough of "
-            f"{', '.join(sorted(voters))} to continue without loss. Replace the missing members "
-            "with 'multipaxos members replace OLD NEW'."
-        )
+        said = f"Not done: {enough_answer(there, voters=voters)}."
+        advice = " Replace the missing members with 'multipaxos members replace OLD NEW'."
+        raise FailedError(said if there == voters else said + advice)
 
 
 def _refuse_if_given_up(uid: str, status: Mapping[str, Any]) -> None:
@@ -161,7 +158,7 @@ def _refuse_if_enough_run(survivor: Mapping[str, Any], targets: Targets, found: 
         answer = found.get(uid)
         if isinstance(answer, ClientError) and not isinstance(answer, OtherServerError):
             peer = address_or_none(peers.get(uid) or "")
-            ports = [targets.servers[uid].endpoint, *([peer.endpoint] if peer else [])]
+            ports = [each.endpoint for each in (targets.servers.get(uid), peer) if each is not None]
             running += [uid] * any(map(is_open, ports))
     voting = [uid for uid, status in answered(found).items() if uid in voters and has_vote(status)]
     if running and quorums.can_decide([*running, *voting]):

@@ -12,6 +12,8 @@ from multipaxos.chain.succession import predecessor_of
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import Config
 from multipaxos.configuration.former_servers import read_former_servers
+from multipaxos.front_end.requests.interface import NO_MAJORITY
+from multipaxos.runtime.node.contact import Contact
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.peers.bulletins import bulletin_of, signed
 from multipaxos.runtime.peers.messenger import PeerMessenger
@@ -49,11 +51,13 @@ class Announcer:
         self,
         replica: BaseReplicatedValue,
         messenger: PeerMessenger,
+        contact: Contact,
         config: Config,
         tell: Callable[[str], None],
     ) -> None:
         """Keep the arguments. *tell* receives a warning if the list of former servers is faulty."""
         self._replica, self._messenger, self._config, self._tell = replica, messenger, config, tell
+        self._contact = contact
         self._replied: set[SocketAddress] = set()
         """The addresses that were sent a bulletin as a reply since :meth:`poll` last ran."""
         self._trouble = ""
@@ -89,7 +93,9 @@ class Announcer:
     def _announce(self, address: SocketAddress) -> None:
         """Send a bulletin to *address*, unless a current member has that address."""
         book, seals = self._messenger.address_book, self._messenger.seals
-        bulletin, charter = bulletin_of(self._replica), self._replica.snapshot.charter
+        lacks_majority = self._contact.why_cut_off == NO_MAJORITY
+        bulletin = bulletin_of(self._replica, lacks_majority=lacks_majority)
+        charter = self._replica.snapshot.charter
         if bulletin is None or charter is None:
             return
         if all(address not in book.destinations(member.uid) for member in charter.members):

@@ -1,6 +1,6 @@
 """Checks that the majority is gone, before ``multipaxos recover`` lets a server go on alone."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from math import inf
 
 from composable_paxos import PeerID
@@ -64,12 +64,17 @@ class MajorityCheck:
         if replica.quorums.can_decide(there):
             # Make the next call listen afresh, because these members may be gone by then.
             self._asked_at = -inf
-            raise CannotGoOnError(
-                f"{', '.join(sorted(there))} answer, which is enough of "
-                f"{', '.join(sorted(replica.voters))} to continue without loss"
-            )
+            raise CannotGoOnError(enough_answer(there, voters=replica.voters))
         if now - self._asked_at < ASKING_SECONDS:
             raise CannotGoOnError(f"{STILL_ASKING}: ask again in {ASKING_SECONDS:g} seconds")
+
+
+def enough_answer(there: Collection[PeerID], *, voters: Collection[PeerID]) -> str:
+    """Say that the members that are *there* need no recovery."""
+    who, everybody = ", ".join(sorted(there)), ", ".join(sorted(voters))
+    if len(voters) == 1:
+        return f"{who} answers and is the only member, which is enough to continue without loss"
+    return f"{who} answer, which is enough of {everybody} to continue without loss"
 
 
 def link_at(replica: BaseReplicatedValue, uid: PeerID) -> int | None:

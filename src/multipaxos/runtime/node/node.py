@@ -205,7 +205,7 @@ class Node:
             self.driver, self.change_log, reactor, clock.seconds
         )
         self.messenger.on_envelopes = self.driver.receive
-        self._announcer = Announcer(replica, self.messenger, self.config, tell)
+        self._announcer = Announcer(replica, self.messenger, self.contact, self.config, tell)
         self.messenger.on_turned_away = self._announcer.refused
         self.messenger.on_bulletin = lambda news, at: self.driver.run(news.tell, replica, at)
         observer.began = lambda: self.driver.event_began

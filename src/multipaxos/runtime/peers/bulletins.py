@@ -10,7 +10,7 @@ carries one HMAC for each current or retired key, so the receiver can check it w
 has. A retired key gives no access to the cluster: it is kept only to sign the bulletins that stop
 servers that still use it.
 
-A bulletin states only facts that stay true, so replaying one does no harm.
+A server acts only on those facts of a bulletin that stay true, so replaying one does no harm.
 """
 
 import hmac
@@ -46,6 +46,12 @@ class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
 
     A server gets a new id if it loses its disk.
     """
+    lacks_majority: bool = False
+    """
+    Whether the sender has found that no majority answers it. Release 0.7.0 does not say.
+
+    Only ``multipaxos restore`` reads this, to find out whether the old cluster still decides.
+    """
 
     def tell(self, replica: BaseReplicatedValue, sender: str) -> None:
         """
@@ -64,7 +70,7 @@ class Bulletin(msgspec.Struct, frozen=True, kw_only=True):
             replica.learn_of_removal(self.link)
 
 
-def bulletin_of(replica: BaseReplicatedValue) -> Bulletin | None:
+def bulletin_of(replica: BaseReplicatedValue, *, lacks_majority: bool) -> Bulletin | None:
     """
     Build a bulletin from the state that *replica* has saved.
 
@@ -80,6 +86,7 @@ def bulletin_of(replica: BaseReplicatedValue) -> Bulletin | None:
         succeeds=predecessor_of(state.founding),
         link=state.instance,
         births=tuple(member.birth for member in charter.members if member.birth),
+        lacks_majority=lacks_majority,
     )
 
 
