@@ -410,3 +410,14 @@ def test_removing_a_server_that_serves_says_what_follows(monkeypatch: pytest.Mon
 
     assert "no longer lists B, but" in said
     assert "A restore from this folder stops those servers, unless it has --copy" in said
+
+
+def test_a_folder_with_only_new_servers_is_for_a_restore() -> None:
+    """No member is left that could add them, and the proxies must not learn of a drill."""
+    run(f"setup main {THREE}")
+
+    said = run("setup main D=10.0.0.4 --remove A --remove B --remove C").stdout
+
+    assert "members add" not in said
+    assert "restore --copy" in said
+    assert said.endswith("  multipaxos install main D\n")

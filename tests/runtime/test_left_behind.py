@@ -196,6 +196,7 @@ def test_a_successor_calls_the_former_servers(
     hosts.run(1)
     assert caplog.text.count(f"server B: stops because {SERVERS['D'].peer} said") == 2
     assert f"delete {hosts.directory / 'B/B.dismissed'}" in caplog.text
+    assert "Clients that have used that chain refuse this one" in caplog.text
 
 
 def test_a_recovery_is_not_logged_as_refused(

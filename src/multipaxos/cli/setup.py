@@ -43,6 +43,10 @@ STILL_SERVING = (
     "from this folder stops those servers, unless it has --copy. To retire a member, run "
     "'multipaxos members remove'."
 )
+ONLY_NEW_SERVERS = (
+    "All servers are new, so they begin empty. Install them, and then give one a backup with "
+    "'multipaxos restore', or for a drill with 'multipaxos restore --copy'."
+)
 
 port_option = partial(number_option, within=(1, PORT_MAX))
 
@@ -239,10 +243,14 @@ def _instructions(set_up: SetUp, known: Servers, changed: Sequence[str]) -> str:
         for server in new:
             ports = f"{server.peer.port} (UDP and TCP) and {server.client.port} (TCP)"
             lines.append(f"Open the ports {ports} on {server.peer.host}.")
-        if known:
-            joining = [f"{commands[0]} {' '.join(server.uid for server in new)}"]
-            joining += [f"multipaxos members add {server.uid}" for server in new]
-            commands = joining + commands
+        install_new = f"{commands[0]} {' '.join(server.uid for server in new)}"
         export = f"export {CONFIG_VARIABLE}={quoted((folder / plan.CONFIG).absolute())}"
-        commands = [export, *commands, "multipaxos status"]
+        if not known:
+            commands = [export, *commands, "multipaxos status"]
+        elif known.keys() & set_up.config.servers:
+            adding = [f"multipaxos members add {server.uid}" for server in new]
+            commands = [export, install_new, *adding, *commands, "multipaxos status"]
+        else:
+            lines.append(ONLY_NEW_SERVERS)
+            commands = [install_new]
     return "\n".join([*lines, "Next:", *(f"  {command}" for command in commands)])

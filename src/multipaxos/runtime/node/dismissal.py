@@ -85,7 +85,8 @@ class Dismissal:
             text = (
                 f"stops because {who}{where} said that chain {successor.chain_id} has replaced "
                 f"this one. To undo that, stop all servers of that chain, delete {self._path}, and "
-                "start this server again"
+                "start this server again. Clients that have used that chain refuse this one, so "
+                "then back this one up, and restore the backup"
             )
             log.alert("given up", text, chain=successor.chain_id, peer=who)
 
