@@ -3,6 +3,7 @@
 import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 from tools.hosts.machines import CHECKOUT, WAIT_SECONDS, run, wait_for
 from tools.hosts.operator import Operator, manual
@@ -31,6 +32,8 @@ USERS = "multipaxos users ~/main/users.toml"
 STATUS = "multipaxos status"
 ON_PROXY = "ssh 10.0.0.7"
 PROXY_LOG = f"{ON_PROXY} journalctl --unit multipaxos-proxy --output cat"
+AS_APP = "--no-auth-warning --user app --pass $(cat ~/main/clients/app.password)"
+WRITE_BY_PROXY = f"{ON_PROXY} redis-cli {AS_APP} SET by-proxy yes"
 
 STEPS: dict[str, Callable[[Operator], None]] = {}
 
@@ -232,12 +235,17 @@ def drill(you: Operator) -> None:
     you.type("rm -rf monday.backup ~/drill", *BACK_UP, copy)
     you.type(set_up, says="the cluster still serves there")
     you.type(*start)
-    you.type(restore.replace(" --copy", ""), code=2, says="the old cluster still runs")
+    replacing = restore.replace(" --copy", "")
+    you.type(replacing, code=2, says="the old cluster still runs")
+    you.type("ssh 10.0.0.4 'echo 10.0.0.1:7101 >/etc/multipaxos/cluster.former'")
+    you.type(replacing, code=2, says="the old cluster still runs at 10.0.0.1:7101, and")
     you.type(restore, install, status, f"{status} --json", says="copy-")
     you.type("multipaxos install ~/drill", code=1, says="has none of the proxy's servers")
     you.type("rm -rf ~/app; cp -a ~/drill/clients ~/app")
     you.type("multipaxos set drill yes --config ~/app/cluster.toml", "cp ~/main/clients/* ~/app")
     you.type("multipaxos execute EXISTS drill --config ~/app/cluster.toml | grep -w 0")
+    you.type("echo damaged >~/app/cluster.chains")
+    you.type(f"{STATUS} --config ~/app/cluster.toml", says="Cannot read /root/app/cluster.chains")
     _use_proxy(you)
     if _runs(you) != runs:
         sys.exit("A real server or the proxy has stopped.")
@@ -257,9 +265,8 @@ def recover_twice(you: Operator) -> None:
     you.type(f"{RECOVER[-1]} --force")
     you.boot("BC")
     _await_halt(you, "BC")
-    you.type(
-        "ssh 10.0.0.2 journalctl -b -u multipaxos@B -o cat", says="stops because A at 10.0.0.1"
-    )
+    who_said = "ssh 10.0.0.2 journalctl -b -u multipaxos@B | grep 'stops because A at 10.0.0.1'"
+    you.type(who_said, says="To undo that")
     _rejoin(you, "BC")
     _use_proxy(you)
     you.await_writes()
@@ -309,7 +316,8 @@ def recover_by_mistake(you: Operator) -> None:
         "multipaxos set only-old yes --via rediss://10.0.0.2:7001 --config ~/copy/cluster.toml"
     )
     you.type(old_write, "ssh 10.0.0.1 systemctl stop multipaxos@A")
-    you.type("multipaxos set only-old no", code=1, says="given up")
+    if ".chains" not in you.type("multipaxos set only-old no", code=1, says="given up"):
+        sys.exit("The refusal does not name the client's record.")
     you.type(f"{ON_PROXY} systemctl restart multipaxos-proxy")
     you.await_output(f"{ON_PROXY} systemctl status multipaxos-proxy --lines 0", "given up")
     you.type(f"{PROXY_LOG} | grep 'restart the proxy'", code=1)
@@ -408,9 +416,15 @@ def last_release(you: Operator) -> None:
 def upgrade(you: Operator) -> None:
     """Upgrade under a hold, with a power cut: first the servers, and then the old proxy."""
     you.type("make wheels", UPGRADE[0])
-    _cut_during_installation(you, "C")
+    _install_until_pip_works(you, "C", you.hosts["C"].root / "opt/multipaxos")
+    you.cut("C")
+    you.type("kill -- -$(cat ~/installing) || :")
+    you.boot("C")
+    you.await_serving("ABC")
     you.type(f"{INSTALL[0]} A B C")
     _use_proxy(you)
+    _install_until_pip_works(you, "shop", you.hosts["G"].root / "opt/multipaxos-proxy")
+    you.type(WRITE_BY_PROXY, says="OK")
     you.type(*UPGRADE, says="upgrade finish")
     _use_proxy(you)
     _look_for_secrets(you)
@@ -438,19 +452,14 @@ def finish(you: Operator) -> None:
     _use_proxy(you)
 
 
-def _cut_during_installation(you: Operator, name: str) -> None:
-    """Cut a host's power while pip has taken the old program away. The host must serve again."""
-    beside = you.hosts[name].root / "opt/multipaxos/.venv.new"
+def _install_until_pip_works(you: Operator, name: str, folder: Path) -> None:
+    """Begin to install *name*, and return once pip has taken the old program away in *folder*."""
     you.type(f"setsid {INSTALL[0]} {name} >~/said 2>&1 & echo $! >~/installing")
     deadline = time.monotonic() + WAIT_SECONDS
-    while not any(beside.glob("lib/*/site-packages/~ultipaxos*")):
+    while not any(folder.glob(".venv*/lib/*/site-packages/~ultipaxos*")):
         if time.monotonic() > deadline:
             sys.exit("pip was not seen at work.")
         time.sleep(0.01)
-    you.cut(name)
-    you.type("kill -- -$(cat ~/installing) || :")
-    you.boot(name)
-    you.await_serving("ABC")
 
 
 def _runs(you: Operator) -> list[str]:
@@ -465,8 +474,7 @@ def _add_leaver(you: Operator) -> None:
 
 
 def _use_proxy(you: Operator) -> None:
-    login = "--no-auth-warning --user app --pass $(cat ~/main/clients/app.password)"
-    you.await_output(f"{ON_PROXY} redis-cli {login} SET by-proxy yes", "OK")
+    you.await_output(WRITE_BY_PROXY, "OK")
 
 
 def _run_of_proxy(you: Operator) -> str:
