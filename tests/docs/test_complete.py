@@ -227,7 +227,7 @@ def test_every_invariant_that_the_code_names_is_described() -> None:
         assert set(asserted) | set(stated) <= named, path
 
     assert numbered[0] == "I1 Agreement"
-    assert len(numbered) == 22
+    assert len(numbered) == 23
 
 
 def test_every_defect_of_the_ancestor_is_tested() -> None:

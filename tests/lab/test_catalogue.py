@@ -14,7 +14,12 @@ def test_the_catalogue_is_complete_and_plain() -> None:
 
     assert json.loads(json.dumps(told)) == told
     assert [strategy["name"] for strategy in told["strategies"]] == list(STRATEGIES)
-    of_operators = ("outsider-is-helped", "old-chain-serves", "copy-succeeds")
+    of_operators = (
+        "outsider-is-helped",
+        "old-chain-serves",
+        "copy-succeeds",
+        "recovery-forgets-users",
+    )
     of_long_work = ("patient-by-the-clock", "held-keeps-its-place", "forgotten-in-queue")
     unseen = (*of_operators, *of_long_work)
     shown = [name for name in BUGS if not (BUGS[name].plant or name in unseen)]

@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from multipaxos.configuration.cluster_key import NO_KEY, ClusterKey, Keys, written
 from multipaxos.configuration.config import ConfigError, load_config
-from multipaxos.runtime.node.file_watch import KeyWatch
+from multipaxos.runtime.node.key_watch import KeyWatch
 from multipaxos.runtime.peers.seals import Seals
 
 OLD, NEW = ClusterKey(b"o" * 32), ClusterKey(b"n" * 32)

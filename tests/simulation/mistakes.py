@@ -10,11 +10,13 @@ from unittest.mock import patch
 from multipaxos.chain.links import Founding, Snapshot
 from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import BaseReplicatedValue
-from multipaxos.machines.charter import Charter
+from multipaxos.configuration.user_editions import Edition
+from multipaxos.machines.charter import Charter, UsersFile
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.long_reads import LongReads
+from multipaxos.runtime.node.users_watch import UsersWatch
 from multipaxos.runtime.old_copies import OldCopyAlarm, SaveCount
 from multipaxos.runtime.peers.address_book import AddressBook
 from multipaxos.speed.brevity import DistinguishedLearner
@@ -62,6 +64,17 @@ def count_ahead(right: Method, alarm: OldCopyAlarm, envelope: Envelope) -> Envel
     count = alarm.count and (*alarm.count[:2], alarm.count[2] + 1)
     marked: Envelope = right(alarm, envelope)
     return replace(marked, save_count=count)
+
+
+def prefer_own_file(_right: Method, edition: Edition, shared: UsersFile | None) -> bool:
+    """Take any file that differs from the chain's for a newer one."""
+    return shared is None or shared.digest != edition.file.digest
+
+
+def share_once_after_restore(right: Method, watch: UsersWatch, charter: Charter) -> bool:
+    """Let a restored chain keep the users of the host that proposes first."""
+    is_restored = "." in vars(watch)["_replica"].chain_id
+    return right(watch, charter) and not (is_restored and charter.users)
 
 
 def recover_in_place(right: Method, server: Recovering) -> None:
@@ -151,6 +164,10 @@ MISTAKES = {
     ),
     "local addresses beat the chain's": Mistake(
         planted=instead(AddressBook, "follow", keep_first_address)
+    ),
+    "own users' file wins": Mistake(planted=instead(Edition, "is_newer_than", prefer_own_file)),
+    "restore keeps its first users": Mistake(
+        planted=instead(UsersWatch, "_may_share", share_once_after_restore)
     ),
     "link too large to be sent": Mistake(
         planted=instead(BaseReplicatedValue, "fits_link", lambda *_: True)

@@ -96,6 +96,8 @@ def test_each_step_is_taken_and_leaves_a_cluster_that_decides(kind: StepKind) ->
             Scripted(seed=0, kinds=(StepKind.LARGE_VALUES,), variety=TIGHT, rate=1.0),
             "I12 ",
         ),
+        ("own users' file wins", Scripted(seed=0, kinds=(StepKind.OLD_USERS,)), "I23 "),
+        ("restore keeps its first users", Scripted(seed=0, kinds=(StepKind.OLD_USERS,)), "I23 "),
     ],
 )
 def test_a_fault_that_needs_an_operator_is_found(mistake: str, plan: RunPlan, words: str) -> None:

@@ -1,5 +1,7 @@
 """Members that are wrong on purpose: who votes, and from which link on."""
 
+from dataclasses import replace
+
 from typing_extensions import override
 
 from composable_paxos import Accept, PeerID
@@ -11,6 +13,7 @@ from multipaxos.instruments.bugs.bug import bug
 from multipaxos.instruments.invariants.names import (
     AGREEMENT,
     HARMLESS_COPY,
+    NEWEST_USERS,
     NOTHING_AFTER_REMOVAL,
     ONE_CHAIN,
     PROGRESS,
@@ -172,6 +175,31 @@ class CopiesAsSuccessor(BaseReplicatedValue):
     @override
     def chain_to_succeed(self) -> str:
         return "" if self.backup is None else self.backup.chain_id
+
+
+@bug(
+    "recovery-forgets-users",
+    breaks=(NEWEST_USERS,),
+    plan={"operations": True, "spares": 2, "faults": "calm", "rate": 0.5},
+    not_explored="the explorer knows only one chain; multipaxos simulate has an operator.",
+)
+class RecoversWithoutUsers(BaseReplicatedValue):
+    """
+    Drops the shared users in a recovery.
+
+    Mistake: "the survivor has a users' file of its own". That file may be older than the one that
+    the chain had, so a revoked user gets in again.
+
+    Rule: the newest users' file is part of the replicated state, and a successor inherits it.
+
+    Met: where a disaster recovery rebuilds the access rights from one host's configuration.
+    """
+
+    @override
+    def go_on_alone(self) -> None:
+        if (charter := self.snapshot.charter) is not None:
+            self.snapshot = replace(self.snapshot, charter=replace(charter, users=None))
+        super().go_on_alone()
 
 
 def _is_expected(charter: Charter, uid: str) -> bool:

@@ -29,6 +29,7 @@ ONE_CHAIN = "I19 OneChain"
 NOTHING_AFTER_REMOVAL = "I20 NothingAfterRemoval"
 HARMLESS_COPY = "I21 HarmlessCopy"
 NO_NEEDLESS_WAIT = "I22 NoNeedlessWait"
+NEWEST_USERS = "I23 NewestUsers"
 
 RULES: Mapping[str, str] = MappingProxyType(
     {
@@ -92,6 +93,7 @@ ALL_RULES: Mapping[str, str] = MappingProxyType(
         NOTHING_AFTER_REMOVAL: "a server that is no member gets no data from after its removal",
         HARMLESS_COPY: "a copy stops no server of the original",
         NO_NEEDLESS_WAIT: "a request waits only for what the manual says, and no longer",
+        NEWEST_USERS: "all members end up with the newest users' file, and keep it",
     }
 )
 """Also the rules for Redis clients that wait, and for operators. The lab does not check them."""

@@ -5,13 +5,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import ClassVar, Generic, TypeVar
 
-from typing_extensions import override
-
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.cluster_key import NO_KEY, names_of, read_keys, read_retired
 from multipaxos.configuration.config import Config, load_config
 from multipaxos.loop.reactor import Scheduler, Timeout
-from multipaxos.runtime.peers.seals import Seals
 
 T = TypeVar("T")
 
@@ -89,25 +85,3 @@ class FileWatch(ABC, Generic[T]):
             config = load_config(self._config_path, reads_password=False)
             self._found, self._config_text = getattr(config, self.setting), text
         return self._found
-
-
-class KeyWatch(FileWatch[Seals]):
-    """
-    Polls the cluster's key file, and passes changed keys to :class:`Seals`.
-
-    ``Seals`` encrypts the messages between servers. It also tracks which keys the peers have used
-    in the current period of time, and each poll tells it to start a new period.
-    """
-
-    setting, what, seconds = "cluster_key_file", "keys", 1.0
-
-    @override
-    def _load(self, path: Path | None, *, is_first: bool) -> None:
-        self._taker.turn()
-        keys = NO_KEY if path is None else read_keys(path)
-        self._taker.retired = () if path is None else read_retired(path)
-        if is_first:
-            self._taker.take(keys)
-        elif keys != self._taker.keys:
-            self._taker.take(keys)
-            self._tell(f"reloaded the cluster's keys: {', '.join(names_of(keys))}")

@@ -39,9 +39,9 @@ from multipaxos.runtime.node.background import LinkThread
 from multipaxos.runtime.node.change_log import ChangeLog
 from multipaxos.runtime.node.contact import Contact
 from multipaxos.runtime.node.dismissal import Dismissal
-from multipaxos.runtime.node.file_watch import KeyWatch
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
 from multipaxos.runtime.node.internal_errors import InternalErrors
+from multipaxos.runtime.node.key_watch import KeyWatch
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.majority import STILL_ASKING, CannotGoOnError, MajorityCheck
 from multipaxos.runtime.node.operator_log import OperatorLog

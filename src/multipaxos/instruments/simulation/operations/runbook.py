@@ -24,7 +24,8 @@ from typing import TypeAlias
 
 from composable_paxos import PeerID, Quorums
 from multipaxos.chain.links import Chosen, Code, DurableState, Outcome, Refused
-from multipaxos.instruments.invariants.names import AGREEMENT, ONE_CHAIN, PROGRESS
+from multipaxos.chain.messages import USERS_RELEASE
+from multipaxos.instruments.invariants.names import AGREEMENT, NEWEST_USERS, ONE_CHAIN, PROGRESS
 from multipaxos.instruments.invariants.quorums import in_words
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
@@ -37,6 +38,7 @@ from multipaxos.instruments.simulation.nemesis.majorities import (
     votes,
 )
 from multipaxos.instruments.simulation.operations.schedule import OperatorStep, StepKind
+from multipaxos.instruments.simulation.operations.users import UsersFiles
 from multipaxos.instruments.simulation.workloads.commands import commands_of
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
@@ -53,10 +55,9 @@ STOP_SECONDS_MAX = 1.0
 """How long the operator waits for a server to prepare for an orderly stop."""
 TRUCE_SECONDS_MAX = 60.0
 """
-The time limit, in seconds, for two things that must happen while faults are suspended.
+The time limit, in seconds, for what must happen while faults are suspended.
 
-One is that a write is acknowledged. The other is that the servers that still hold an old replicated
-log halt after a recovery or a restore.
+A write is acknowledged, the servers of a replaced chain halt, and all members get the newest users.
 """
 SETTLE_SECONDS = 2.0
 """The seconds that the operator gives servers to connect, or to create a new replicated log."""
@@ -94,6 +95,7 @@ class Runbook:
         """
         self._backup: DurableState | None = None
         """The newest backup."""
+        self._users = UsersFiles(self.cluster)
         for uid, server in self.cluster.servers.items():
             server.is_enabled = uid in self.cluster.founders
 
@@ -354,9 +356,11 @@ class Runbook:
 
     def _restore(self) -> Procedure:
         """Stop all servers, wipe their disks, and restore the last backup on a few of them."""
-        cluster, rng = self.cluster, self._rng
-        founders = sorted(rng.sample(cluster.uids, rng.randint(1, min(SMALL, len(cluster.uids)))))
-        yield from self._restore_on(founders)
+        yield from self._restore_on(self._draw_founders())
+
+    def _draw_founders(self) -> list[PeerID]:
+        uids, rng = self.cluster.uids, self._rng
+        return sorted(rng.sample(uids, rng.randint(1, min(SMALL, len(uids)))))
 
     def _restore_on(
         self, founders: Sequence[PeerID], *, missed: Collection[PeerID] = ()
@@ -510,6 +514,55 @@ class Runbook:
                     f"{in_words(left)} keep chain {chain_id} for {TRUCE_SECONDS_MAX:g} s, although "
                     f"they can reach its successor {cluster.chains.current.name}",
                 )
+            yield POLL_SECONDS
+
+    # -- users -------------------------------------------------------------------------------------
+
+    def _old_users(self) -> Procedure:
+        """
+        Check that an older users' file never wins.
+
+        One member gets a new file, and then all hosts get an older one. A restart, a recovery or a
+        restore follows. ``multipaxos restore`` demands the newest file on one host.
+        """
+        cluster, rng, users = self.cluster, self._rng, self._users
+        if self._charter.rules.machine_version < USERS_RELEASE:
+            return
+        old, new = users.newest + 1, users.newest + 2
+        for uid in cluster.uids:
+            users.put(uid, old)
+        yield SETTLE_SECONDS
+        with self.quiet_period():
+            yield from self._write()
+            users.put(rng.choice(self._voting()), new)
+            yield from self._await_newest_users()
+            for uid in cluster.uids:
+                users.put(uid, old)
+            yield from self._await_newest_users()
+            kind = rng.choice((StepKind.RESTART, StepKind.RECOVER, StepKind.RESTORE))
+            if kind is StepKind.RESTORE:
+                founders = self._draw_founders()
+                users.put(rng.choice(founders), new)
+                yield from self._restore_on(founders)
+            else:
+                yield from self._restart() if kind is StepKind.RESTART else self._recover()
+            yield from self._await_newest_users()
+
+    def _await_newest_users(self) -> Procedure:
+        """Check that the chain has the newest users' file, and that all voters use it."""
+        cluster, users = self.cluster, self._users
+        end = cluster.time.now + TRUCE_SECONDS_MAX
+        yield SETTLE_SECONDS
+        while True:
+            shared = self._charter.users
+            found = {"the chain": shared and shared.number}
+            found |= {uid: users.in_use(uid) for uid in self._voting()}
+            if {*found.values()} == {users.newest}:
+                return
+            if cluster.time.now >= end:
+                who_has = ", ".join(f"{who} has {number}" for who, number in found.items())
+                said = f"the newest users' file is number {users.newest}, but {who_has}"
+                raise InvariantViolation(NEWEST_USERS, None, said)
             yield POLL_SECONDS
 
     # -- requests ----------------------------------------------------------------------------------

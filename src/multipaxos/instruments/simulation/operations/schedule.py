@@ -44,6 +44,7 @@ class StepKind(StrEnum):
     HAND_OVER = "hand over"
     DRILL = "drill"
     RECOVER_TWICE = "recover twice"
+    OLD_USERS = "old users"
 
 
 WEIGHTS = dict.fromkeys(StepKind, 1) | {
