@@ -42,6 +42,7 @@ from multipaxos.instruments.simulation.operations.users import UsersFiles
 from multipaxos.instruments.simulation.workloads.commands import commands_of
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
+from multipaxos.strategies.forwarding import Forwarding
 from multipaxos.strategies.recovery import Recovering
 from multipaxos.strategies.rejoin import NEAR_LINKS
 
@@ -526,7 +527,9 @@ class Runbook:
         restore follows. ``multipaxos restore`` demands the newest file on one host.
         """
         cluster, rng, users = self.cluster, self._rng, self._users
-        if self._charter.rules.machine_version < USERS_RELEASE:
+        # Without forwarding, a server's proposal waits for as long as another one is the master.
+        all_forward = all(issubclass(cluster.class_of(uid), Forwarding) for uid in cluster.uids)
+        if not all_forward or self._charter.rules.machine_version < USERS_RELEASE:
             return
         old, new = users.newest + 1, users.newest + 2
         for uid in cluster.uids:
