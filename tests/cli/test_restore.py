@@ -6,13 +6,16 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
+from msgspec import structs
 from tests.runtime.test_backup_file import SMALL, backup_of
 
-from multipaxos.cli import main
+from multipaxos.cli import main, old_servers
 from multipaxos.client import AuthenticationError
-from multipaxos.configuration.config import Config
+from multipaxos.configuration.address import Address
+from multipaxos.configuration.config import Config, built_in_config
 from multipaxos.configuration.user_editions import stamped
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
+from multipaxos.runtime.peers.bulletins import Bulletin
 from multipaxos.runtime.storage.backup_file import end_line
 
 
@@ -147,3 +150,31 @@ def test_older_users_than_the_backup_s_are_refused(
 
     assert result.exit_code == code, result.output
     assert ("a removed user could return" in result.output) == bool(code)
+
+
+NEWS = Bulletin(cluster="main", chain="old", succeeds="", link=5, births=("a", "b", "c"))
+ALONE = structs.replace(NEWS, lacks_majority=True)
+
+
+@pytest.mark.parametrize(
+    "told, may_decide",
+    [
+        ([], False),
+        ([ALONE], False),
+        ([structs.replace(NEWS, chain="unrelated")], False),
+        ([NEWS], True),
+        ([None], True),
+        ([ALONE, ALONE], True),
+    ],
+)
+def test_old_servers_have_stopped_only_if_they_say_so_and_are_too_few(
+    monkeypatch: pytest.MonkeyPatch, told: list[Bulletin | None], may_decide: bool
+) -> None:
+    """A server of 0.7.0 does not say, a frozen one sends nothing, and two may find each other."""
+    running = {Address(host="old", port=port): one for port, one in enumerate(told, 1)}
+    monkeypatch.setattr(old_servers, "is_open", lambda _: True)
+    monkeypatch.setattr(old_servers, "_bulletin_from", lambda _, peer: running[peer])
+
+    found = old_servers.still_deciding(built_in_config(), [*running], "old")
+
+    assert bool(found) == may_decide
