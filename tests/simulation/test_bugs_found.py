@@ -61,7 +61,6 @@ SEEN_BEFORE = {
     ("pop-after-timeout", None): 2,
     ("idle-time-unrecorded", None): 6,
     ("silent-gap", None): 8,
-    ("recovery-forgets-users", None): 5,
     ("held-keeps-its-place", None): 5,
     ("patient-by-the-clock", None): 5,
     ("expiry-moved", None): 5,

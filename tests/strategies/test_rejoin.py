@@ -316,6 +316,20 @@ def test_link_0_comes_before_all_updates() -> None:
     assert hand.value.paxos.wish == link_of(write("x", since=0))
 
 
+def test_a_proposer_does_not_finish_a_founding_of_other_servers() -> None:
+    """With the votes of A and B alone, it would decide a link 0 that C has never accepted."""
+    hand = lost(servers="AB")
+    tell(hand, "B")
+    hand.value.start_round()
+    number = hand.value.paxos.proposal_id
+    promise = Promise(acceptor="B", proposal_id=number, accepted_id=B2, accepted_value=FOUNDED)
+
+    outbox = hand.receive(promise, sender="B", chain_id="")
+
+    assert sent(outbox, Accept) == []
+    assert waiting(outbox) == ["founds no chain, for B has voted for one with A, B, C"]
+
+
 def test_nobody_votes_for_a_chain_that_an_older_version_founds() -> None:
     """It would be founded by a majority."""
     hand = lost()

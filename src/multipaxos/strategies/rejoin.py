@@ -7,7 +7,7 @@ from zlib import crc32
 
 from typing_extensions import override
 
-from composable_paxos import Accepted, Nack, PeerID, ProposalID
+from composable_paxos import Accepted, Nack, PeerID, Promise, ProposalID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.events import EventKind, Reason, Refusal, literally
 from multipaxos.chain.ledger import charter_of
@@ -311,6 +311,20 @@ class Rejoining(BaseReplicatedValue):
             number = self.paxos.highest_seen.number + skipped
             self.paxos.note_proposal(ProposalID(number, self.uid))
         super().start_round()
+
+    @override
+    def receive_promise(self, message: Promise) -> None:
+        """Ignore a promise that would oblige this server to propose a link 0 of other founders."""
+        link = message.accepted_value
+        founders = [uid for uid, _ in link.founders] if isinstance(link, Founding) else self.voters
+        if {*founders} == {*self.voters}:
+            super().receive_promise(message)
+        else:
+            # This server would count the votes of its own voters, and not those of all founders.
+            names = ", ".join(founders)
+            self._note_wait(
+                f"founds no chain, for {message.acceptor} has voted for one with {names}"
+            )
 
     @override
     def receive_accepted(self, message: Accepted) -> None:
