@@ -63,6 +63,13 @@ def test_each_step_is_taken_and_leaves_a_cluster_that_decides(kind: StepKind) ->
     assert result.steps_taken[StepKind.MAJORITY]
 
 
+def test_a_restored_chain_claims_no_decision_on_a_link_that_it_skipped() -> None:
+    """The founder's proposal decided link 0, and not the one before the backup's."""
+    plan = Scripted(seed=1, kinds=(StepKind.RESTORE,), master=True, without=("master",), seconds=20)
+
+    assert real_run(plan).play().steps_taken[StepKind.RESTORE]
+
+
 @pytest.mark.parametrize(
     "mistake, plan, words",
     [
