@@ -119,9 +119,9 @@ FEWER = tuple(
 )
 """These do several things each, so that a request holds fewer of them, but at least 25,000."""
 APART = tuple(
-    line for line in SMALL_WRITES if line.startswith(("XSETID", "LSET")) or " other" in line
+    line for line in SMALL_WRITES if line.startswith(("XSETID", "LSET", "LREM")) or " other" in line
 )
-"""These would get an error among the others, which change their keys."""
+"""Among the others, which change their keys, these would fail, or search a whole list in vain."""
 OF_SERVERS = frozenset({"EXPIRED", "PRESENT", "EVALSHA"})
 """The declared commands that only servers send, or that no client can reach."""
 _SCATTER = 7919

@@ -1,5 +1,6 @@
 """Long replies, and slow or many clients, cost bounded memory, at the proxy and in the chain."""
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -9,7 +10,7 @@ from tests.servers.proxy import Front
 
 from multipaxos.chain import proxy_sessions
 from multipaxos.chain.proxy_sessions import NO_SESSIONS, TOO_LONG_TO_KEEP, ProxySessions
-from multipaxos.front_end.commands.relayed import SUBMITTED_MAX
+from multipaxos.front_end.commands.relayed import SUBMITTED_MAX, Answer
 from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.proxy.upstream import WAITS_TOGETHER
 from multipaxos.runtime.codec.parts import snapshot_from_wire, snapshot_to_wire
@@ -114,6 +115,28 @@ def test_long_reads_go_one_by_one(cluster: Cluster, front: Front) -> None:
     cluster.run()
 
     assert [reply for client in clients for reply in client.read()] == [ELEMENT] * 8
+
+
+def test_a_server_answers_pings_while_it_encodes_a_long_reply(
+    cluster: Cluster, front: Front, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Or the proxy would leave it, and then each other server in the same way."""
+    cluster.ask(f"SET a {30 * ELEMENT}")
+    cluster.run(1)
+    used, log = front.used, [*front.log]
+    until, pieces = cluster.reactor.seconds() + 3, Answer.pieces
+
+    def slowly(answer: Answer) -> Iterator[bytes]:
+        while cluster.reactor.seconds() < until:
+            cluster.reactor.rightNow += 0.01
+            yield b""
+        yield from pieces(answer)
+
+    monkeypatch.setattr(Answer, "pieces", slowly)
+    reader = front.connect("GET a")
+    cluster.run(4)
+
+    assert (reader.read(), front.used, front.log) == ([30 * ELEMENT], used, log)
 
 
 def test_long_reads_let_other_replies_pass(cluster: Cluster, front: Front) -> None:

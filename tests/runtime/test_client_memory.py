@@ -3,6 +3,7 @@
 import errno
 import tracemalloc
 from pathlib import Path
+from unittest.mock import patch
 
 import hiredis
 import pytest
@@ -22,6 +23,7 @@ from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.runtime.codec.text import as_json
 from multipaxos.runtime.node.admission import TOO_COSTLY_TOGETHER
 from multipaxos.system.memory import Headroom, count_strings, is_out_of_memory, memory_bytes
+from multipaxos.thresholds import LONG_CHARACTERS
 
 LARGE = "x" * 100_000
 MULTI, EXEC, GET = request("MULTI"), request("EXEC"), request("GET")
@@ -362,3 +364,16 @@ def test_room_is_needed_for_words_but_not_for_what_looks_like_them(word: str) ->
     """Otherwise values full of quotes and commas end a server, and each restart of it."""
     assert count_strings(as_json([word * 200_000])) < 20
     assert count_strings(as_json([word] * 200_000)) == pytest.approx(200_000, abs=30)
+
+
+def test_the_loop_does_not_count_all_of_a_reply_with_many_lists() -> None:
+    """For a stream of a million entries, that would take longer than a master's lease."""
+    entries = (("1-1", ("field", "value")),) * 100_000
+    reply = (("stream", entries),)
+
+    with patch.object(resp, "characters_of", wraps=resp.characters_of) as counted:
+        assert not resp.is_short(reply)
+        assert resp.estimated_length(reply) > LONG_CHARACTERS
+
+    assert counted.call_count < 10
+    assert resp.estimated_length(entries[:9]) == resp.characters_of(entries[:9])

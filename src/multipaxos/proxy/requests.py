@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.chain.proxy_sessions import NO_ROOM, size_of
+from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.notes import NOTHING
 from multipaxos.front_end.commands.relayed import Submit
 from multipaxos.front_end.requests.ids import RequestIDPool
@@ -156,7 +157,8 @@ class Sessions:
         return call
 
     def _release(self, request_id: RequestID, call: ServerCall, outcome: Outcome) -> None:
-        if not (call.is_write and isinstance(outcome, Chosen) and size_of(outcome.result)):
+        result = outcome.result if call.is_write and isinstance(outcome, Chosen) else 0
+        if resp.is_short(result) and not size_of(result):
             self._ids.release(request_id)
             return
         self._holding.append(request_id)

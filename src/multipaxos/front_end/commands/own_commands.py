@@ -66,7 +66,6 @@ from multipaxos.machines.pipelines import (
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Result, StateMachine
 from multipaxos.machines.texts import bytes_of, escapes
-from multipaxos.machines.texts.sizes import characters_of
 from multipaxos.system.clock import wall_milliseconds
 
 _DIGITS = re.compile("[0-9]+")
@@ -291,7 +290,7 @@ def within_bounds(command: Command, result: Result) -> Result:
     characters_left, kept = BATCH_CHARACTERS_MAX, []
     for one in result:
         kept.append(one if characters_left > 0 else ALONE)
-        characters_left -= characters_of(one)
+        characters_left -= resp.estimated_length(one)
     return tuple(kept)
 
 

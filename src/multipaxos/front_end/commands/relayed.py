@@ -237,8 +237,11 @@ def _pieces_of(result: Result) -> Iterator[bytes]:
         yield msgpack.encode(result)
     else:
         yield _ARRAY + len(result).to_bytes(4)
-        for item in result:
-            yield from _pieces_of(item)
+        for run in resp.runs_of(result):
+            if len(run) == 1:
+                yield from _pieces_of(run[0])
+            else:
+                yield b"".join(map(msgpack.encode, run))
 
 
 def _result_of(content: Any) -> Result:

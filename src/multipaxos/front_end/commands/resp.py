@@ -18,6 +18,7 @@ from multipaxos.machines.json_values import result_to_plain
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import PACKED, as_escaped, bytes_of, each_text
 from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE, characters_of
+from multipaxos.thresholds import LONG_CHARACTERS, LONG_WORDS
 
 Reply: TypeAlias = bytes
 Pieces: TypeAlias = Iterator[bytes]
@@ -157,7 +158,7 @@ class Encoding:
             yield self.result(told)
             return
         yield array_header(len(told))
-        for run in _runs_of(told):
+        for run in runs_of(told):
             yield from self.pieces(run[0]) if len(run) == 1 else (self.items(run), b"")
 
     def items(self, told: tuple[Result, ...]) -> bytes:
@@ -212,7 +213,7 @@ class ShapedEncoding(Encoding):
     def _typed_items(self, told: tuple[Result, ...]) -> Pieces:
         encodings = cycle([self.shaped(shape) for shape in self.shape.items or (PLAIN,)])
         headers = cycle((array_header(2) if self.shape.type is Type.PAIRS else b"", b""))
-        for place, run in enumerate(_runs_of(told)):
+        for place, run in enumerate(runs_of(told)):
             yield from (b"",) if place else ()
             if len(run) == 1:
                 yield from chain(filter(None, [next(headers)]), next(encodings).pieces(run[0]))
@@ -279,7 +280,25 @@ def is_short(result: Result) -> bool:
     """Tell whether *result* is short enough to be encoded in one step."""
     if type(result) is not tuple:
         return type(result) is not str or len(result) <= PIECE_CHARACTERS
-    return len(result) <= ITEMS_TOGETHER and characters_of(result) <= PIECE_CHARACTERS
+    return len(result) <= ITEMS_TOGETHER and estimated_length(result) <= PIECE_CHARACTERS
+
+
+def estimated_length(result: Result) -> int:
+    """
+    Return about how many characters *result* has, quickly enough for the event loop.
+
+    Counting a million small lists would take seconds. So a result with over LONG_WORDS parts is not
+    examined to its end, and counts as longer than LONG_CHARACTERS.
+    """
+    length, parts = 0, [result]
+    for part in parts:
+        if type(part) is not tuple or tuple not in map(type, part):
+            length += characters_of(part)
+        elif len(parts) + len(part) > LONG_WORDS:
+            return length + LONG_CHARACTERS + len(part)
+        else:
+            parts += part
+    return length + len(parts) - 1
 
 
 def _link_and_pieces(link: int, result: Result, encode: Callable[[object], bytes]) -> Pieces:
@@ -302,7 +321,7 @@ def _json_pieces(result: Result, encode: Callable[[object], bytes]) -> Pieces:
     if not isinstance(result, tuple) or is_short(result):
         yield encode(result_to_plain(result))
         return
-    for place, run in enumerate(_runs_of(result)):
+    for place, run in enumerate(runs_of(result)):
         yield b"," if place else b"["
         if len(run) == 1:
             yield from _json_pieces(run[0], encode)
@@ -312,12 +331,12 @@ def _json_pieces(result: Result, encode: Callable[[object], bytes]) -> Pieces:
     yield b"]"
 
 
-def _runs_of(items: tuple[Result, ...]) -> Iterator[tuple[Result, ...]]:
+def runs_of(items: tuple[Result, ...]) -> Iterator[tuple[Result, ...]]:
     """Yield *items* in groups, each of which is short or has only one item."""
     for begin in range(0, len(items), ITEMS_TOGETHER):
         run = items[begin : begin + ITEMS_TOGETHER]
         if len(run) == 1 or is_short(run):
             yield run
         else:
-            yield from _runs_of(run[: len(run) // 2])
-            yield from _runs_of(run[len(run) // 2 :])
+            yield from runs_of(run[: len(run) // 2])
+            yield from runs_of(run[len(run) // 2 :])

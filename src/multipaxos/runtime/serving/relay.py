@@ -70,7 +70,6 @@ from multipaxos.machines.pipelines import (
 )
 from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import bytes_of, value_of
-from multipaxos.machines.texts.sizes import characters_of
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.runtime.serving.relay_checks import OF_WATCH, checked, checked_task
 from multipaxos.runtime.serving.relay_messages import RelayedMessages
@@ -150,13 +149,10 @@ class Relay:
         self._named = port.named_at_proxies[self] = dict[int, ConnectionState]()
         """Those clients of the proxy that have set a name. CLIENT LIST shows them."""
         self._long_bytes = 0
-        """The size of the long answer that is being sent in pieces, if there is one."""
+        """About the size of the long answer that is being encoded; 0 if there is none."""
+        self._cancel_encoding: Callable[[], None] = lambda: None
         self._unsent = deque[bytes]()
-        """
-        The output that is held back while a long answer is being sent in pieces.
-
-        The queue is empty exactly when no long answer is being sent.
-        """
+        """The rest of a long answer that is being sent in pieces, and the output behind it."""
         self._has_stopped = False
         intake.limits = _LIMITS
 
@@ -164,7 +160,7 @@ class Relay:
     def held_bytes(self) -> int:
         """About how much memory this proxy's connection holds."""
         held = self._waits.held_bytes + self._messages.held_bytes + NAME_BYTES * len(self._named)
-        if self._unsent:
+        if self._long_bytes or self._unsent:
             held += self._long_bytes + sum(map(len, self._unsent))
         return held + sum(map(_size_of, self._submitted))
 
@@ -221,6 +217,7 @@ class Relay:
             del self._port.named_at_proxies[self]
             self._waits.stop()
             self._messages.stop()
+            self._cancel_encoding()
             while self._submitted:
                 request, forget = self._submitted.popitem()
                 forget()
@@ -271,15 +268,28 @@ class Relay:
             if self._output.is_full:
                 self._on_full()
 
-    def _in_pieces(self, long: relayed.Answer) -> resp.Pieces:
-        """Yield a *long* answer in pieces, and then the answers that were held back meanwhile."""
-        size = 0
-        # The header needs the total length, so encode the answer once just to measure it.
-        for piece in long.pieces():
-            size += len(piece)
-            yield b""
-        yield b"$%d\r\n" % size
-        yield from long.pieces()
+    def _send_long(self, long: relayed.Answer) -> Steps[None]:
+        """
+        Encode a *long* answer step by step, and only then begin to send it.
+
+        Nothing can pass an answer that is being sent. If the encoding held up pings for seconds,
+        the proxy would take this server for dead.
+        """
+        pieces = list[bytes]()
+        try:
+            for piece in long.pieces():
+                pieces.append(piece)
+                yield
+        except Exception as error:  # noqa: BLE001 - a bug must fail only this call
+            self._answer(long.number, self._refusal_for(error))
+            return
+        finally:
+            self._long_bytes = 0
+        self._unsent += (b"$%d\r\n" % sum(map(len, pieces)), *pieces, b"\r\n")
+        self._output.send(self._unsent_pieces())
+        self._on_full()
+
+    def _unsent_pieces(self) -> resp.Pieces:
         while self._unsent:
             yield self._unsent[0]
             self._unsent.popleft()
@@ -412,14 +422,16 @@ class Relay:
 
         If that would take too much memory, have the proxy ask again.
         """
-        length, output = characters_of(read.result), self._output
+        length, output = resp.estimated_length(read.result), self._output
         if call.is_divisible and call.command[0] == READS and length > LONG_CHARACTERS:
             read = Chosen(link=0, result=relayed.DIVIDE)
-        elif length > resp.PIECE_CHARACTERS and (output.is_full or output.is_writing):
+        elif length > resp.PIECE_CHARACTERS and (
+            self._long_bytes or output.is_full or output.is_writing
+        ):
             read = Chosen(link=0, result=Failure(f"{relayed.BACKED_UP}{length}"))
         elif length > max(LONG_CHARACTERS, resp.PIECE_CHARACTERS) and not self._has_stopped:
-            self._unsent, self._long_bytes = deque([b"\r\n"]), length
-            output.send(self._in_pieces(relayed.Answer.of(call.number, read)))
+            self._long_bytes, steps = length, self._send_long(relayed.Answer.of(call.number, read))
+            self._cancel_encoding = self._node.slices.begin(steps, lambda _: None)
             self._on_full()
             return
         self._answer(call.number, read)
