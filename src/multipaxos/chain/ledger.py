@@ -127,7 +127,7 @@ def outcome_so_far(
     return Unknown(reason=reason, code=Code.SUPERSEDED)
 
 
-def _apply_updates(  # noqa: C901, PLR0915 - every write passes here, and a call would slow it
+def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down every write
     snapshot: Snapshot,
     number: int,
     link: Updates,
@@ -136,14 +136,17 @@ def _apply_updates(  # noqa: C901, PLR0915 - every write passes here, and a call
     known: Sequence[Application],
 ) -> Effect:
     tally, charter, forgotten_before = snapshot.tally(), snapshot.charter, snapshot.forgotten_before
-    first, kept, foreseen, proxies = tally, snapshot.sessions, iter(known), snapshot.proxies
+    first, foreseen = tally, iter(known)
+    kept, proxies = snapshot.sessions, snapshot.proxies
     # dict() would insert each of a thousand sessions anew, because some were taken out before.
     sessions = kept.copy() if type(kept) is dict else dict(kept)
     time = snapshot.time + link.passed
-    rules = Rules(sessions_max=sessions_max) if charter is None else charter.rules
-    machine, quota_mib = newest.of_version(rules.machine_version), rules.quota_mib
     # Only a request that was under way at the last change of the rules can have missed a switch.
-    changed_at = charter.since if charter is not None and charter.since else -1
+    if charter is None:
+        rules, changed_at = Rules(sessions_max=sessions_max), -1
+    else:
+        rules, changed_at = charter.rules, charter.since or -1
+    machine, quota_mib = newest.of_version(rules.machine_version), rules.quota_mib
     outcomes: list[tuple[RequestID, Outcome]] = []
     applied: list[Command] = []
     done: list[Command] = []

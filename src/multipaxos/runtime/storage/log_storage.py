@@ -212,13 +212,12 @@ class LogStorage(FileStorage):
         writer.append(SAVE, text, reserves=True)
         writer.file.sync()
         self._words += WORDS_OF_A_SAVE + count_words(text)
-        if self._next is None and writer.size < self._bookkeeping_at:
+        if writer.size < self._bookkeeping_at:
             return
-        self._bookkeeping_at = (
-            writer.size + min(self.replay_words, self.replay_bytes) // BOOKKEEPINGS_MIN
-        )
         self._list_links()
         if self._next is None:
+            interval = min(self.replay_words, self.replay_bytes) // BOOKKEEPINGS_MIN
+            self._bookkeeping_at = writer.size + interval
             if self._is_checkpoint_due(writer.size + self._slow_bytes - self._checkpoint_size):
                 self._begin_next(save.state, saves)
         elif is_mostly_gone(self._next.value, save.state.snapshot.value):
@@ -275,7 +274,7 @@ class LogStorage(FileStorage):
             self.sessions_max,
         )
         self._next = _NextFile(RecordWriter(self._create_new()), checkpoint, state.snapshot.value)
-        self._words = self._slow_bytes = 0
+        self._words = self._slow_bytes = self._bookkeeping_at = 0
         return self._next
 
     def _write_step(self, new: _NextFile, size: float) -> None:
