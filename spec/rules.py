@@ -42,7 +42,7 @@ RULES = {
     "members-only": "only a life that the chain names may begin a round, promise or vote",
     "new-life": "a server that has lost its disk takes a new name for its life",
     # The master.
-    "own-office": "only the run that made the newest bid may use number 1, or read alone",
+    "own-office": "only the master may use number 1 or read alone, and only until it restarts",
     "number-one-once": "the master uses number 1 for one value in each instance",
     "new-run": "a restarted server holds no office that it won before",
     # Early votes.

@@ -67,6 +67,8 @@ class TraceObserver:
         self.sinks = tuple(sinks)
         self.began = began or seconds
         self._instant = instant
+        self._lease: Event | None = None
+        """The event that has begun the lease which the server trusts."""
         self._running: dict[Timer, tuple[float, float]] = {}
         """Each running timer's start in trace time, and its deadline on the server's clock."""
 
@@ -178,13 +180,17 @@ class TraceObserver:
 
     def happened(self, event: Event) -> None:
         """Record a protocol event under its own kind."""
+        if event.kind in (EventKind.LEASE_BEGAN, EventKind.LEASE_ENDED):
+            self._lease = event if event.kind is EventKind.LEASE_BEGAN else None
         self.record(event.kind.value, {**event.details, **self._claim(event), "text": event.text})
 
     def timer_set(self, timer: Timer, seconds: float) -> None:
-        """Record ``timer set``."""
-        began = self.began()
+        """Record ``timer set``. If that extends the server's lease, record the new end too."""
+        began, was_running = self.began(), timer in self._running
         self._running[timer] = (self._instant(began), began + seconds)
         self.record("timer set", {"timer": timer.value, "after": seconds})
+        if was_running and self._lease is not None and self._lease.details["lease"] is timer:
+            self.happened(self._lease)
 
     def timer_cancelled(self, timer: Timer) -> None:
         """Record ``timer cancelled``."""

@@ -24,7 +24,7 @@ from multipaxos.instruments.cli.options import bug_named, bug_option, check_repl
 from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.processes import interrupt_at_end
 from multipaxos.instruments.cli.progress import status_line
-from multipaxos.instruments.diagram import text_diagram
+from multipaxos.instruments.diagram import collapse, draw_text, legend, stage
 from multipaxos.instruments.exploration import engine
 from multipaxos.instruments.exploration.chain.case import chain_case, chain_parts
 from multipaxos.instruments.exploration.contents import UncopiableError, UnexploredChanceError
@@ -280,7 +280,10 @@ def _tell_counterexample(
         with writing(path):
             write_trace(path, events)
     page.say()
-    page.console.print(text_diagram(events, width=page.diagram_width))
+    scene = collapse(stage(events))
+    page.console.print(draw_text(scene, width=page.diagram_width))
+    if marks := legend(scene):
+        page.console.print(marks)
     if path is not None:
         page.say()
         page.say(f"wrote {path}")

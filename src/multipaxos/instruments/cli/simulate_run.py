@@ -9,6 +9,7 @@ from pathlib import Path
 from rich.text import Text
 
 from multipaxos.cli.entry import EXIT_FAILED, writing
+from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli.options import check_replaceable
 from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.simulated_storage import real_run
@@ -21,7 +22,7 @@ from multipaxos.instruments.simulation.plan import RunPlan, render_numbers
 from multipaxos.instruments.simulation.random_run import RunResult
 from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
 from multipaxos.machines.register import Register
-from multipaxos.trace import write_trace
+from multipaxos.trace import TraceEvent, write_trace
 from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.words.values import counted
 
@@ -156,14 +157,16 @@ def tell_violation(page: Page, violation: InvariantViolation) -> None:
 
 def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
     """Print the run of *plan*, which was shrunk from *original*: a diagram, or its Redis calls."""
-    from multipaxos.instruments.diagram import text_diagram
-
     run = real_run(replace(plan, traced=not plan.has_redis_clients))
     violation = run.violation()
     assert violation is not None, "equal plans give equal runs"
     page.say()
+    bug = BUGS.get(plan.bug or "")
     shrunk = "" if plan is original else f", down from {_size(original)}"
     page.say(f"The smallest run found that shows it: {_size(plan)}{shrunk}.", "bold")
+    if bug is not None:
+        page.label("the bug", bug.summary)
+        page.label("its mistake", bug.mistake)
     page.label("what happened", str(violation))
     if steps := plan.step_schedule():
         page.label("operator's steps", ", ".join(f"{s.kind} at {s.at:.1f} s" for s in steps))
@@ -171,13 +174,33 @@ def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
     if run.redis is None:
         cluster = run.cluster
         cluster.servers[cluster.acting].trace.record("violated", violation.traced)
-        link = violation.link if _is_within_a_link(plan, violation) else None
-        diagram = text_diagram(cluster.trace.events, width=page.diagram_width, link=link)
-        lines = _shortened([*diagram.split("\n")])
+        lines = _diagram(cluster.trace.events, plan, violation, page.diagram_width)
     else:
         lines = map(Text, run.redis.transcript(violation.explanation))
     for line in lines:
         page.console.print(line)
+    if bug is not None and bug.shortest and violation.name != bug.shortest[-1].breaks:
+        page.say()
+        page.say("This run ends at the first broken rule. To see the harm that follows:")
+        page.console.print(Text(bug.commands[0]))
+
+
+def _diagram(
+    events: Sequence[TraceEvent], plan: RunPlan, violation: InvariantViolation, width: int
+) -> Iterator[Text]:
+    """Yield the lines that draw what has led to the *violation*, and their legend."""
+    from multipaxos.instruments import diagram
+    from multipaxos.instruments.diagram.selection import from_link, without_repeats
+
+    scene = diagram.stage(events)
+    if _is_within_a_link(plan, violation):
+        scene = diagram.select(scene, link=violation.link)
+    elif violation.first_link is not None:
+        scene = from_link(scene, violation.first_link)
+    scene = diagram.collapse(without_repeats(scene))
+    yield from _shortened([*diagram.draw_text(scene, width=width).split("\n")])
+    if marks := diagram.legend(scene):
+        yield marks
 
 
 def _is_within_a_link(plan: RunPlan, violation: InvariantViolation) -> bool:

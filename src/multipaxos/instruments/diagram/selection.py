@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from itertools import compress, count
 
-from multipaxos.instruments.diagram.index import QUERIES, SYNC
+from multipaxos.instruments.diagram.index import LATE_VOTES, QUERIES, SYNC
 from multipaxos.instruments.diagram.steps import (
     Arrow,
     Banner,
@@ -19,6 +20,9 @@ REPEATED_MIN = 4
 """Runs with fewer routine or repeated messages than this are not collapsed."""
 BLAMED_STEPS = 8
 """This many steps before a broken invariant are never collapsed."""
+
+REPEATABLE = frozenset({"timer fired", "promised", "accepted", "refused"})
+"""The kinds of note that come with each retransmission."""
 
 NOTHING_ELSE = ", nothing else"
 REPETITION = "repetitions"
@@ -70,6 +74,47 @@ def _about(steps: Sequence[DiagramStep], link: int) -> Iterator[DiagramStep]:
             yield step
 
 
+def from_link(scene: Scene, link: int) -> Scene:
+    """Return *scene* from the last call of a client before *link* begins, or else from there."""
+    steps = scene.steps
+    is_of_link = (_is_heading(s) and s.instance == link for s in steps)
+    begin = next(compress(count(), is_of_link), 0)
+    calls = (at for at, s in enumerate(steps[:begin]) if isinstance(s, Arrow) and s.by_client)
+    return replace(scene, steps=steps[max(calls, default=begin) :])
+
+
+def without_repeats(scene: Scene) -> Scene:
+    """
+    Leave out of a counterexample the steps that change nothing.
+
+    These are idle talk, and what is said or done again to no effect. A message that arrives again
+    stays, because its receiver may count it twice. So do the steps of the last instant.
+    """
+    seen: set[object] = set()
+    dropped: set[int] = set()
+    for at, step in enumerate(scene.steps):
+        looks = step.instance, _appearance(step), isinstance(step, Arrow) and step.refused
+        is_idle = step.routine in (SYNC, QUERIES, LATE_VOTES)
+        is_last = step.seconds == scene.steps[-1].seconds
+        if not is_last and (is_idle or (looks in seen and _is_void_if_repeated(step))):
+            dropped.add(at)
+        seen.add(looks)
+    # A late message is drawn twice: when it leaves, and when it ends.
+    tags = {step.tag for at in dropped if isinstance(step := scene.steps[at], Arrow)} - {None}
+    kept = (
+        step
+        for at, step in enumerate(scene.steps)
+        if at not in dropped and not (isinstance(step, Arrow) and step.tag in tags)
+    )
+    return replace(scene, steps=tuple(kept))
+
+
+def _is_void_if_repeated(step: DiagramStep) -> bool:
+    if isinstance(step, Arrow):
+        return step.refused or step.tip in (Tip.LOST, Tip.UNDER_WAY)
+    return isinstance(step, Note) and step.kind in REPEATABLE and not step.saved
+
+
 def collapse(scene: Scene) -> Scene:
     """
     Replace each run of uninformative steps in *scene* with one line.
@@ -89,7 +134,8 @@ def collapse(scene: Scene) -> Scene:
             continue
         if isinstance(step, Banner) and step.kind is BannerKind.BROKEN:
             # Even a routine step may be the one that breaks the invariant.
-            skipped, last = skipped[:-BLAMED_STEPS], skipped[-BLAMED_STEPS:]
+            begin = _beginning_of_blamed(skipped)
+            skipped, last = skipped[:begin], skipped[begin:]
             shown += (*_summarized(skipped, is_untimed=scene.untimed), *last)
         else:
             shown += _summarized(skipped, is_untimed=scene.untimed)
@@ -100,6 +146,17 @@ def collapse(scene: Scene) -> Scene:
         shown.append(step)
     shown += _summarized(skipped, is_untimed=scene.untimed)
     return replace(scene, steps=tuple(shown))
+
+
+def _beginning_of_blamed(steps: Sequence[DiagramStep]) -> int:
+    """Return where the last BLAMED_STEPS begin, or the heading of their link shortly before."""
+    begin = max(0, len(steps) - BLAMED_STEPS)
+    before = reversed(range(max(0, begin - BLAMED_STEPS), begin + 1)) if steps else ()
+    return next((at for at in before if _is_heading(steps[at])), begin)
+
+
+def _is_heading(step: DiagramStep) -> bool:
+    return isinstance(step, Banner) and step.kind is BannerKind.LINK
 
 
 def _appearance(step: DiagramStep) -> object:

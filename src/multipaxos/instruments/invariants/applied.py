@@ -234,6 +234,7 @@ class Applied:
                 outcome.link,
                 f"request {request_id} was answered with link {earlier.link} before, and by {uid} "
                 f"with link {outcome.link} now: it was applied twice",
+                first_link=min(earlier.link, outcome.link),
             )
         self._check_result(uid, request_id, outcome)
 

@@ -174,6 +174,7 @@ class ServiceSteps(Steps):
         self.learn(s, p)
         if self.model.machine.is_read(command) and not (is_covered or _holds(p.content, command)):
             self.action = s, number, "reads alone", NONE
+            self.trusted_until = called_at
             try:
                 self.read(s, p, command, called_at - 4 * ROUNDING_SECONDS, self.renewal_of(s, p))
             except InvariantViolation as violation:

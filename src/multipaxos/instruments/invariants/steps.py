@@ -96,6 +96,8 @@ class Steps(rules.World):
         """The action in progress, for the explanation of a violation."""
         self._subject: tuple[object, Node | None] = None, None
         """The last action that was about a link's content, and that link."""
+        self.trusted_until = -inf
+        """The time up to which the action in progress relies on a lease."""
 
     @override
     def require(self, rule: str, condition: bool, /) -> None:
@@ -106,7 +108,40 @@ class Steps(rules.World):
             about, v = self._subject
             if about is self.action and v is not None:
                 explanation += self._values_around(v)
+            if facts := self._facts_for(rule, s):
+                explanation += f". {facts}"
             raise InvariantViolation(STEPS_ALLOWED, number, explanation)
+
+    def _facts_for(self, rule: str, s: rules.Server) -> str:  # noqa: PLR0911 - a case for each rule
+        """Return a sentence with the facts that the action of *s* conflicts with, if it has any."""
+        p = s.known
+        master = p.office.uid
+        match rule:
+            case "promise-grows" | "respect-promise" | "keep-promise":
+                return f"It has promised {_in_words(s.promised)}"
+            case "keep-vote" if s.accepted != NONE:
+                value = self.shown(cast("Node", s.value).content)
+                return f"It has accepted {value} under {_in_words(s.accepted)}"
+            case "own-office" if master == s.uid:
+                return "It has restarted since it became the master"
+            case "own-office":
+                return f"The master is {master}" if master else "There is no master"
+            case "lease-runs":
+                end = max(p.expires, self.renewal_of(s, p).expires)
+                return (
+                    f"It relies on the lease until {self.trusted_until:.3f} s, but that ends at "
+                    f"{end:.3f} s, counted from when the master asked for it"
+                )
+            case "wait-out-lease":
+                return f"The lease of {master} runs until {p.expires:.3f} s"
+            case "keep-grant":
+                r = max(s.granted, key=lambda r: r.expires)
+                return f"It has granted {r.link.office.uid} a lease until {r.expires:.3f} s"
+            case "wait-for-own-links" | "give-up-first":
+                own = [cast("Node", v) for v in p.descendants() if v in s.proposed]
+                links = (f"{self.shown(v.content)} for link {v.place}" for v in own)
+                return f"It has proposed {', '.join(links)}" if own else ""
+        return ""
 
     def _values_around(self, v: Node) -> str:
         """Return a sentence that names the content of *v*, and what else was proposed for it."""
@@ -233,7 +268,7 @@ class Steps(rules.World):
             self.accepts(s, number, acceptor.accepted_id, acceptor.accepted_value)
         if promised > s.promised:
             self.promises(s, number, acceptor.promised_id)
-        self.action = s, number, "has other votes on its disk", NONE
+        self.action = s, number, f"has {_votes_in_words(promised, accepted)} on its disk", NONE
         v: Any = s.value
         if v.content is not acceptor.accepted_value and accepted != NONE:
             v = self.node(s, self.before(number), acceptor.accepted_value)
@@ -243,6 +278,7 @@ class Steps(rules.World):
         """Take the belief of *uid*, which is at the link *number*, that it may read alone."""
         s = self.server(uid)
         self.action = s, number, "trusts a lease", NONE
+        self.trusted_until = until
         self.learn(s, self.before(number))
         self.trust(s, until - 2 * ROUNDING_SECONDS, self.renewal_of(s, s.known))
 
@@ -327,3 +363,9 @@ def _most_votes(v: rules.Link) -> int:
 
 def _in_words(b: ProposalID) -> str:
     return "number 1" if b == ONE else str(b)
+
+
+def _votes_in_words(promised: ProposalID, accepted: ProposalID) -> str:
+    promise = "no promise" if promised == NONE else f"the promise of {_in_words(promised)}"
+    vote = "no acceptance" if accepted == NONE else f"an acceptance of {_in_words(accepted)}"
+    return f"{promise} and {vote}"

@@ -13,16 +13,20 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
     An invariant does not hold.
 
     *name* is one of :data:`multipaxos.instruments.invariants.names.NAMES`, and *link* the link
-    concerned, if any. *explanation* says which servers, quorums, numbers and values conflict. It
+    concerned, if any. *explanation* says which servers, quorums, numbers and values conflict.
+    *first_link* is the oldest link that takes part in the conflict, if it is known. The exception
     can be pickled, so that a campaign's workers can return it.
     """
 
-    def __init__(self, name: str, link: int | None, explanation: str) -> None:
+    def __init__(
+        self, name: str, link: int | None, explanation: str, first_link: int | None = None
+    ) -> None:
         """Describe a violation of the invariant *name* at *link*."""
-        super().__init__(name, link, explanation)
+        super().__init__(name, link, explanation, first_link)
         self.name = name
         self.link = link
         self.explanation = explanation
+        self.first_link = first_link
 
     @override
     def __str__(self) -> str:

@@ -142,7 +142,11 @@ def brief_label(message: Mapping[str, Any]) -> str:
             said += f" {message['number']}"
         case "Answered":
             said += f" {quoted(message['result'], length_max=BRIEF_VALUE_MAX)}"
-        case "IAmAt":
+        case "LeaseRenewed" if not message["is_granted"]:
+            said += ": refused"
+        case "LeaseRenewed" if not message["count"]:
+            said += ": an offer"
+        case "IAmAt" | "RenewLease" | "LeaseRenewed":
             pass
         case _:
             said += f" {message_content(message, brief)}"
