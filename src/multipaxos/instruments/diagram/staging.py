@@ -238,7 +238,10 @@ class _Stager:
         self._live(event)
         if words is None or (is_first_start and fields["memory"]):
             return
-        if event.kind == "saved" and not self._must_be_shown(event):
+        if event.kind == "saved" and self._is_untold_proposal(place, event):
+            words = f"has accepted {fields['accepted']} {brief(fields['value'])}"
+            yield from self._turn_to(place, fields["instance"], routine)
+        elif event.kind == "saved" and not self._must_be_shown(event):
             return
         if event.kind in ("promised", "accepted"):
             if fields["proposal_id"].partition(".")[2] != event.server:
@@ -251,6 +254,12 @@ class _Stager:
             kind=event.kind,
             saved=event.kind not in TRIGGERS and self._mark(event.server),
         )
+
+    def _is_untold_proposal(self, place: int, save: TraceEvent) -> bool:
+        """Tell whether a server has saved its own proposal, and crashed before it could say so."""
+        following = [(each.server, each.kind) for each in self.events[place + 1 : place + 2]]
+        proposer = str(save.fields["accepted"]).partition(".")[2]
+        return proposer == save.server and following == [(save.server, "crashed")]
 
     def _must_be_shown(self, event: TraceEvent) -> bool:
         # A save is a mark on another row of the same event, if there is one.

@@ -22,6 +22,7 @@ def shown_apart(one: object, other: object) -> tuple[str, str]:
     ways: tuple[Callable[[object], str], ...] = (
         shown,
         _with_requests,
+        _with_time,
         lambda link: str(plain(link)),
     )
     pairs = [(way(one), way(other)) for way in ways]
@@ -75,3 +76,9 @@ def _with_requests(link: object) -> str:
         return shown(link)
     requests = ", ".join(str(update.request_id) for update in link.updates)
     return f"{shown(link)} of request {requests}"
+
+
+def _with_time(link: object) -> str:
+    if not isinstance(link, Updates):
+        return shown(link)
+    return f"{shown(link)} with {link.passed / 1e6:.3f} s since the link before"
