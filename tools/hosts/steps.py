@@ -22,6 +22,7 @@ REPLACE, GROW, RETIRE = manual("running.md#Change the members")
 RECOVER, FORGET = manual("running.md#When a majority is gone for good")
 (UNDO,) = manual("running.md#Undo a recovery")
 (ADD_PROXY,) = manual("proxy.md#Run it as a service")
+(ADD_VALKEY,) = manual("valkey.md#Run it in production")
 (CHANGE_KEY,) = manual("security.md#Change the key")
 ADD_PASSWORD, DROP_PASSWORD = manual("security.md#Change a password")
 (RENEW,) = manual("security.md#Renew a certificate")
@@ -450,6 +451,33 @@ def finish(you: Operator) -> None:
     you.type("ssh 10.0.0.1 sh by-hand/install.sh", code=2, says="nothing was changed")
     you.type(*UPGRADE, says="A: is up to date")
     _use_proxy(you)
+
+
+@step
+def add_valkey(you: Operator) -> None:
+    """Give two servers' hosts a Valkey, and a bare one a forwarder. Cut each primary's power."""
+    set_up, install = ADD_VALKEY
+    you.boot("D")
+    you.type(set_up.replace("shop=10.0.0.7", "till=10.0.0.4"))
+    you.type(install, code=1, says="valkey-server")
+    for name in "AB":
+        # That is all that Debian's package redis-server adds to the programs of redis-tools.
+        you.type(f"ssh {you.hosts[name].address} ln -s redis-check-rdb /usr/bin/redis-server")
+    you.type(install, says="till: Serving.")
+    login = "--pass $(sed -n 's/^requirepass //p' ~/main/valkey.conf)"
+    ask = f"ssh 10.0.0.4 redis-cli --no-auth-warning {login}"
+    for name in "AB":
+        you.type(f"{ask} RPUSH cut {name}")
+        you.cut(name)
+        you.await_output(f"{ask} LINDEX cut -1 | sed s/^/last=/", f"last={name}")
+        you.boot(name)
+        you.await_serving("ABC")
+        you.await_output(
+            f"ssh {you.hosts[name].address} systemctl status multipaxos-valkey", "(running)"
+        )
+    you.type("echo 'maxmemory 100mb' >>~/main/valkey.conf", set_up.partition(" --")[0], install)
+    you.await_output(f"{ask} CONFIG GET maxmemory", str(100 * 2**20))
+    you.await_output(f"{ask} LRANGE cut 0 -1", "A B")
 
 
 def _install_until_pip_works(you: Operator, name: str, folder: Path) -> None:

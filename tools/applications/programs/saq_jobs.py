@@ -21,7 +21,8 @@ def send() -> None:
 
 
 async def _send() -> None:
-    jobs = [await queue.enqueue("run", number=number) for number in notes.numbers()]
+    # SAQ counts a broken connection as an attempt, as when the primary of a Valkey dies.
+    jobs = [await queue.enqueue("run", number=number, retries=3) for number in notes.numbers()]
     for job in jobs:
         await job.refresh(until_complete=0)
     notes.check([job.result for job in jobs])
