@@ -206,6 +206,53 @@ def test_a_violation_is_explained_drawn_and_reproducible() -> None:
     assert f"{broken[1]} was broken" in result.output
 
 
+@pytest.mark.parametrize(
+    "command, shown, left_out",
+    [
+        pytest.param(
+            "--seed 743825806 --servers 2 --seconds 0.1 --faults rough --state-machine "
+            "dictionary --sessions 2 --bug own-value --clients 1 --rate 20 --founded "
+            "--variety 740159611 --focus rounds --keep-faults 1000003 --keep-requests 1-4 "
+            "--switch-off loss --switch-off duplication --switch-off detour --switch-off "
+            "delay --switch-off clocks --switch-off gone --switch-off replays ",
+            (
+                'also proposed: GET "c" under 2.A',
+                'has accepted 2.A GET "c"',
+                "quorums fewer promises",
+            ),
+            "link 3",
+            id="a proposal just before a crash",
+        ),
+        pytest.param(
+            "--seed 306161893 --servers 5 --seconds 3.6 --faults cruel --elect-master --bug "
+            "lease-from-learning --clients 1 --founded --keep-faults 3 --keep-requests 1-3 "
+            "--switch-off loss --switch-off clocks ",
+            ("until 4.586 s, but that ends at 4.496 s", "until 4.586 M", "link 4 is chosen"),
+            'Accept 1.E "v2"',
+            id="earlier links in outline",
+        ),
+        pytest.param(
+            "--seed 193941759 --servers 3 --seconds 13.9 --faults cruel --bug "
+            "votes-before-named --clients 1 --founded --spares 2 --keep-faults none "
+            "--keep-requests none --switch-off detour --switch-off delay --switch-off clocks "
+            "--switch-off loss --switch-off duplication ",
+            ("The chain names no life of C", "C is to replace A", "promises 2.C itself"),
+            "Accept 2.A remove C",
+            id="the members",
+        ),
+    ],
+)
+def test_a_counterexample_shows_what_it_blames_and_little_else(
+    command: str, shown: tuple[str, ...], left_out: str
+) -> None:
+    """It names the facts in conflict, and draws the steps that have made them."""
+    report = " ".join(simulate(*command.split()).stdout.split()).partition("The smallest run")[2]
+
+    assert [words for words in shown if words not in report] == []
+    assert left_out not in report
+    assert "more lines" not in report
+
+
 def test_the_trace_of_a_violation_can_be_drawn(tmp_path: Path) -> None:
     """What led to a violation can be looked at event by event."""
     path = tmp_path / "disaster.ndjson"

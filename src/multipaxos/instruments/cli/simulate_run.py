@@ -13,7 +13,14 @@ from multipaxos.instruments.bugs import BUGS
 from multipaxos.instruments.cli.options import check_replaceable
 from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.simulated_storage import real_run
-from multipaxos.instruments.invariants.names import ALL_RULES, OF_ONE_LINK, STEPS_ALLOWED
+from multipaxos.instruments.invariants.names import (
+    ALL_RULES,
+    HARMLESS_COPY,
+    NEWEST_USERS,
+    OF_ONE_LINK,
+    ONE_CHAIN,
+    STEPS_ALLOWED,
+)
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.shrink import ATTEMPTS_MAX, Shrinking
 from multipaxos.instruments.simulation.garbage import collecting_seldom
@@ -168,6 +175,9 @@ def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
         page.label("the bug", bug.summary)
         page.label("its mistake", bug.mistake)
     page.label("what happened", str(violation))
+    for line in plan.swarm.describe(plan.strategies):
+        if line.startswith("quorums: "):
+            page.label(*line.split(": "))
     if steps := plan.step_schedule():
         page.label("operator's steps", ", ".join(f"{s.kind} at {s.at:.1f} s" for s in steps))
     page.say()
@@ -190,13 +200,18 @@ def _diagram(
 ) -> Iterator[Text]:
     """Yield the lines that draw what has led to the *violation*, and their legend."""
     from multipaxos.instruments import diagram
-    from multipaxos.instruments.diagram.selection import from_link, without_repeats
+    from multipaxos.instruments.diagram.selection import outlined_before, without_repeats
 
     scene = diagram.stage(events)
     if _is_within_a_link(plan, violation):
         scene = diagram.select(scene, link=violation.link)
     elif violation.first_link is not None:
-        scene = from_link(scene, violation.first_link)
+        scene = outlined_before(scene, violation.first_link)
+    elif violation.name in (STEPS_ALLOWED, *OF_ONE_LINK) and violation.link is not None:
+        # The link before may have granted the lease or the vote that is in question.
+        scene = outlined_before(scene, violation.link - 1)
+    elif violation.name in (ONE_CHAIN, HARMLESS_COPY, NEWEST_USERS):
+        scene = outlined_before(scene, None)
     scene = diagram.collapse(without_repeats(scene))
     yield from _shortened([*diagram.draw_text(scene, width=width).split("\n")])
     if marks := diagram.legend(scene):

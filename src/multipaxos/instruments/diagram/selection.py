@@ -24,6 +24,11 @@ BLAMED_STEPS = 8
 REPEATABLE = frozenset({"timer fired", "promised", "accepted", "refused"})
 """The kinds of note that come with each retransmission."""
 
+OF_LIVES = frozenset(
+    {"started", "crashed", "stopped", "halted", "paused", "resumed", "wiped", "lease began"}
+)
+"""The kinds of note that stay in an outline."""
+
 NOTHING_ELSE = ", nothing else"
 REPETITION = "repetitions"
 
@@ -74,27 +79,45 @@ def _about(steps: Sequence[DiagramStep], link: int) -> Iterator[DiagramStep]:
             yield step
 
 
-def from_link(scene: Scene, link: int) -> Scene:
-    """Return *scene* from the last call of a client before *link* begins, or else from there."""
+def outlined_before(scene: Scene, link: int | None) -> Scene:
+    """
+    Reduce what happens before *link* to an outline; with None, everything.
+
+    The outline has the choices, the members, the partitions, and the servers' lives. The details
+    begin with the last call of a client before *link*.
+    """
     steps = scene.steps
-    is_of_link = (_is_heading(s) and s.instance == link for s in steps)
-    begin = next(compress(count(), is_of_link), 0)
-    calls = (at for at, s in enumerate(steps[:begin]) if isinstance(s, Arrow) and s.by_client)
-    return replace(scene, steps=steps[max(calls, default=begin) :])
+    is_of_link = (_is_heading(s) and link is not None and (s.instance or 0) >= link for s in steps)
+    begin = next(compress(count(), is_of_link), len(steps))
+    calls = [at for at, s in enumerate(steps[:begin]) if _is_call(s, scene)]
+    outline = [s for at, s in enumerate(steps[:begin]) if _is_outline(s) or at in calls[-1:]]
+    return replace(scene, steps=(*outline, *steps[begin:]))
+
+
+def _is_call(step: DiagramStep, scene: Scene) -> bool:
+    return isinstance(step, Arrow) and step.start in scene.clients
+
+
+def _is_outline(step: DiagramStep) -> bool:
+    if step.routine or _is_heading(step):
+        return False
+    return isinstance(step, Banner) or (isinstance(step, Note) and step.kind in OF_LIVES)
 
 
 def without_repeats(scene: Scene) -> Scene:
     """
     Leave out of a counterexample the steps that change nothing.
 
-    These are idle talk, and what is said or done again to no effect. A message that arrives again
-    stays, because its receiver may count it twice. So do the steps of the last instant.
+    These are idle talk, messages that have not arrived yet, and what is said or done again to no
+    effect. A message that arrives again stays, because its receiver may count it twice. So do the
+    steps of the last instant.
     """
     seen: set[object] = set()
     dropped: set[int] = set()
     for at, step in enumerate(scene.steps):
         looks = step.instance, _appearance(step), isinstance(step, Arrow) and step.refused
-        is_idle = step.routine in (SYNC, QUERIES, LATE_VOTES)
+        is_under_way = isinstance(step, Arrow) and step.tip is Tip.UNDER_WAY
+        is_idle = is_under_way or step.routine in (SYNC, QUERIES, LATE_VOTES)
         is_last = step.seconds == scene.steps[-1].seconds
         if not is_last and (is_idle or (looks in seen and _is_void_if_repeated(step))):
             dropped.add(at)
@@ -111,7 +134,7 @@ def without_repeats(scene: Scene) -> Scene:
 
 def _is_void_if_repeated(step: DiagramStep) -> bool:
     if isinstance(step, Arrow):
-        return step.refused or step.tip in (Tip.LOST, Tip.UNDER_WAY)
+        return step.refused or step.tip is Tip.LOST
     return isinstance(step, Note) and step.kind in REPEATABLE and not step.saved
 
 

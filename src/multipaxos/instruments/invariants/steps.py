@@ -14,7 +14,7 @@ from typing_extensions import override
 
 from composable_paxos import AcceptorState, PeerID, Promise, ProposalID
 from multipaxos.instruments.invariants.names import STEPS_ALLOWED
-from multipaxos.instruments.invariants.quorums import QuorumsInUse
+from multipaxos.instruments.invariants.quorums import QuorumsInUse, in_words
 from multipaxos.instruments.invariants.specification import rules
 from multipaxos.instruments.invariants.violation import InvariantViolation
 
@@ -112,7 +112,7 @@ class Steps(rules.World):
                 explanation += f". {facts}"
             raise InvariantViolation(STEPS_ALLOWED, number, explanation)
 
-    def _facts_for(self, rule: str, s: rules.Server) -> str:  # noqa: PLR0911 - a case for each rule
+    def _facts_for(self, rule: str, s: rules.Server) -> str:  # noqa: C901, PLR0911 - a case for each rule
         """Return a sentence with the facts that the action of *s* conflicts with, if it has any."""
         p = s.known
         master = p.office.uid
@@ -122,6 +122,14 @@ class Steps(rules.World):
             case "keep-vote" if s.accepted != NONE:
                 value = self.shown(cast("Node", s.value).content)
                 return f"It has accepted {value} under {_in_words(s.accepted)}"
+            case "members-only":
+                is_listed = p.charter.life_of(s) in s.lives
+                return f"The chain names {'only an earlier' if is_listed else 'no'} life of {s.uid}"
+            case "promise-quorum":
+                _, number, _, b = self.action
+                heard = {s.uid, *self.heard.get(s.uid, {}).get((number, b), ())}
+                promised = {t.uid for t, each, _, _ in p.promises if each == b}
+                return f"It knows that {in_words(sorted(heard & promised))} promised that number"
             case "own-office" if master == s.uid:
                 return "It has restarted since it became the master"
             case "own-office":

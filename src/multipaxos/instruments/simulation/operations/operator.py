@@ -123,7 +123,7 @@ class OnCall:
         chain_id = server.replica.chain_id
         for copy in [chain.name for chain in cluster.chains.known.values() if chain.is_copy]:
             if copy != chain_id and copy in reason:
-                said = f"{server.uid} halts for the copy {copy}: {reason}"
+                said = f"{server.uid} halts, because it takes the copy {copy} for its successor"
                 raise InvariantViolation(HARMLESS_COPY, None, said)
         is_astray = chain_id not in ("", cluster.chains.current.name)
         is_replaced = server.disk.is_old_copy and not server.replica.is_member

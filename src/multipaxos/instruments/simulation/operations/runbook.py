@@ -512,8 +512,8 @@ class Runbook:
                 raise InvariantViolation(
                     ONE_CHAIN,
                     None,
-                    f"{in_words(left)} keep chain {chain_id} for {TRUCE_SECONDS_MAX:g} s, although "
-                    f"they can reach its successor {cluster.chains.current.name}",
+                    f"chain {chain_id} lives on at {in_words(left)} for {TRUCE_SECONDS_MAX:g} s, "
+                    f"although its successor {cluster.chains.current.name} can be reached",
                 )
             yield POLL_SECONDS
 
