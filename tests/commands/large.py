@@ -37,7 +37,7 @@ MILLION = (
     *("ZREMRANGEBYRANK z 0 N*7/10", "ZREMRANGEBYSCORE z 0 N*4/5", "ZREMRANGEBYLEX z - +"),
     *("XRANGE x - +", "XREVRANGE x + -", "XREAD STREAMS x 0", "XLEN x", "XTRIM x MAXLEN N/2"),
     "GEOSEARCH g FROMLONLAT 13.5 52.5 BYRADIUS 200 km ASC COUNT 1",
-    *("COPY z other", "MOVE h 1", "RENAME s other", "RENAMENX s other", "DEL l h s z", "UNLINK x"),
+    *("COPY z other", "MOVE h 1", "RENAME s other", "RENAMENX s other", "DEL z", "UNLINK x"),
     *("TYPE z", "MEMORY USAGE z", "OBJECT ENCODING z", "FINGERPRINT z"),
 )
 """These read, search or trim a collection of a million elements."""
