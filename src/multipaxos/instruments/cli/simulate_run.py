@@ -16,6 +16,7 @@ from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.invariants.names import (
     ALL_RULES,
     HARMLESS_COPY,
+    LINEARIZABLE,
     NEWEST_USERS,
     OF_ONE_LINK,
     ONE_CHAIN,
@@ -207,11 +208,12 @@ def _diagram(
         scene = diagram.select(scene, link=violation.link)
     elif violation.first_link is not None:
         scene = outlined_before(scene, violation.first_link)
-    elif violation.name in (STEPS_ALLOWED, *OF_ONE_LINK) and violation.link is not None:
-        # The link before may have granted the lease or the vote that is in question.
-        scene = outlined_before(scene, violation.link - 1)
     elif violation.name in (ONE_CHAIN, HARMLESS_COPY, NEWEST_USERS):
         scene = outlined_before(scene, None)
+    elif violation.name != LINEARIZABLE:
+        # The link before may have granted the lease or the vote that is in question.
+        newest = max(step.instance or 0 for step in scene.steps)
+        scene = outlined_before(scene, (violation.link or newest) - 1)
     scene = diagram.collapse(without_repeats(scene))
     yield from _shortened([*diagram.draw_text(scene, width=width).split("\n")])
     if marks := diagram.legend(scene):

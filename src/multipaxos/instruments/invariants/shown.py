@@ -6,7 +6,7 @@ from immutables import Map
 
 from composable_paxos import LOWEST, ProposalID
 from multipaxos.chain.links import Updates
-from multipaxos.machines.keyspace.databases import untagged
+from multipaxos.machines.keyspace.databases import split_name, untagged
 from multipaxos.machines.state_machine import Command, Failure, Result, State
 from multipaxos.trace.plain import plain
 from multipaxos.trace.words.values import describe_link, describe_state, printable, quoted
@@ -62,7 +62,7 @@ def states_apart(one: State, other: State) -> tuple[str, str]:
     """Describe two different states; for dictionaries, only the keys that differ."""
     if isinstance(one, Map) and isinstance(other, Map) and one != other:
         keys = {key for key in (*one, *other) if one.get(key) != other.get(key)}
-        one, other = (Map({key: held.get(key) for key in keys}) for held in (one, other))
+        one, other = (Map({_named(key): held.get(key) for key in keys}) for held in (one, other))
     return shown_state(one), shown_state(other)
 
 
@@ -82,3 +82,8 @@ def _with_time(link: object) -> str:
     if not isinstance(link, Updates):
         return shown(link)
     return f"{shown(link)} with {link.passed / 1e6:.3f} s since the link before"
+
+
+def _named(stored: object) -> object:
+    database, key = split_name(stored) if isinstance(stored, str) else (0, stored)
+    return f"{key} in database {database}" if database else key

@@ -119,6 +119,8 @@ class Steps(rules.World):
         match rule:
             case "promise-grows" | "respect-promise" | "keep-promise":
                 return f"It has promised {_in_words(s.promised)}"
+            case "no-rival-yet" | "own-renewal":
+                return f"Its newest promise is for link {s.promised_in.place + 1}"
             case "keep-vote" if s.accepted != NONE:
                 value = self.shown(cast("Node", s.value).content)
                 return f"It has accepted {value} under {_in_words(s.accepted)}"
@@ -145,7 +147,7 @@ class Steps(rules.World):
             case "keep-grant":
                 r = max(s.granted, key=lambda r: r.expires)
                 return f"It has granted {r.link.office.uid} a lease until {r.expires:.3f} s"
-            case "wait-for-own-links" | "give-up-first":
+            case "wait-for-own-links" | "give-up-first" | "same-term":
                 own = [cast("Node", v) for v in p.descendants() if v in s.proposed]
                 links = (f"{self.shown(v.content)} for link {v.place}" for v in own)
                 return f"It has proposed {', '.join(links)}" if own else ""
