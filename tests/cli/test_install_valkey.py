@@ -8,6 +8,7 @@ import pytest
 from tests.cli.test_install import host, play, script, statuses  # noqa: F401 - a fixture
 from tests.cli.test_setup import THREE, files, in_a_folder, run, shake_hands  # noqa: F401
 
+from multipaxos.configuration.config import load_config
 from multipaxos.configuration.password_hash import matches
 from multipaxos.configuration.users import read_users
 
@@ -24,6 +25,10 @@ def test_valkey_gets_a_login_for_its_own_keys_only() -> None:
     assert (user.write, user.read, user.admin) == (("valkey/",), (), False)
     assert matches(before["main/V/valkey.password"].strip(), user.passwords[0])
     assert "main/V/app.password" not in before
+    # An installation loads this file, with the password that it names.
+    config = load_config(Path("main/V/cluster.toml"))
+    assert config.client_user == "valkey"
+    assert load_config(Path("main/F/cluster.toml")).client_user == "app"
     assert not [name for name in before if re.match(r"main/F/(valkey|server)\.", name)]
     assert b"--forward-only" in before["main/F/multipaxos-valkey.service"]
     shake_hands("V", "v.example.org")

@@ -17,6 +17,7 @@ PASSWORD = "valkey.password"  # noqa: S105 - the name of a file
 SETTINGS = "valkey.conf"
 UNIT = "multipaxos-valkey.service"
 ETC = "/etc/multipaxos-valkey"
+_LOGIN = r"(?m)^\s*client_(user|password_file)\s*=.*\n"
 
 
 def first_files(users_file: str, read: Callable[[str], bytes]) -> plan.Files:
@@ -48,15 +49,16 @@ def host_files(
         options += " --forward-only"
     else:
         # It logs in as a user of its own, who has no right to the applications' keys.
-        config = tomllib.loads(of_clients[plan.CONFIG].decode())
-        reloaded.pop(Path(config.get("client_password_file", "")).name, None)
+        config = of_clients[plan.CONFIG].decode()
+        reloaded.pop(Path(tomllib.loads(config).get("client_password_file", "")).name, None)
+        login = f'client_user = "{USER}"\nclient_password_file = "{PASSWORD}"\n'
+        reloaded[plan.CONFIG] = (login + re.sub(_LOGIN, "", config)).encode()
         reloaded[PASSWORD] = read(PASSWORD)
         reloaded |= {each: read(f"{name}/{each}") for each in plan.CERTIFICATE}
         at_start = {SETTINGS: read(SETTINGS)}
         port = parse_address(host.listen, f"{name}.listen", may_be_all=True).port
         options += (
             f" --advertise {Address(host=host.host, port=port)} --valkey-config {ETC}/{SETTINGS}"
-            f" --user {USER} --password-file {ETC}/{PASSWORD}"
             f" --certificate {ETC}/server.crt --certificate-key {ETC}/server.key"
         )
     script = plan.script(
