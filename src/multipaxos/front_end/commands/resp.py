@@ -287,17 +287,17 @@ def estimated_length(result: Result) -> int:
     """
     Return about how many characters *result* has, quickly enough for the event loop.
 
-    Counting a million small lists would take seconds. So a result with over LONG_WORDS parts is not
+    Counting a million items would take up to seconds. So a result with over LONG_WORDS parts is not
     examined to its end, and counts as longer than LONG_CHARACTERS.
     """
     length, parts = 0, [result]
     for part in parts:
-        if type(part) is not tuple or tuple not in map(type, part):
-            length += characters_of(part)
-        elif len(parts) + len(part) > LONG_WORDS:
+        if type(part) is tuple and len(parts) + len(part) > LONG_WORDS:
             return length + LONG_CHARACTERS + len(part)
-        else:
+        if type(part) is tuple and tuple in map(type, part):
             parts += part
+        else:
+            length += characters_of(part)
     return length + len(parts) - 1
 
 

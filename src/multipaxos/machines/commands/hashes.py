@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from decimal import Decimal
 from functools import partial
-from itertools import chain
 from typing import Any
 
 from multipaxos.machines.collections.kinds import Hash
@@ -111,7 +110,8 @@ def _length(keys: Keyspace, key: str) -> Result:
 
 @reads("HGETALL key", shape=MAP)
 def _get_all(keys: Keyspace, key: str) -> Result:
-    return tuple(chain.from_iterable(Hash(keys, key).all()))
+    # A generator lets other threads run.
+    return tuple(word for pair in Hash(keys, key).all() for word in pair)
 
 
 @reads("HKEYS key")

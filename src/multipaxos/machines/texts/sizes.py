@@ -1,6 +1,8 @@
 """How large commands and results are in a message, and the limits on both."""
 
-from multipaxos.machines.pieces import pieces_of
+from typing import Any
+
+from multipaxos.machines.pieces import PIECE_WORDS, interruptible, pieces_of
 from multipaxos.machines.state_machine import Failure, Result
 from multipaxos.machines.texts import PACKED, is_packed, length_of, packed, value_of
 
@@ -144,12 +146,13 @@ def characters_of(result: Result) -> int:
         case str():
             return len(result)
         case tuple():
-            kinds = {*map(type, result)}
+            each: Any = iter if len(result) <= PIECE_WORDS else interruptible
+            kinds = {*map(type, each(result))}
             if kinds <= {bool}:
                 return 2 * len(result)
             if kinds == {int}:
                 return len(result)
-            return sum(map(len if kinds == {str} else characters_of, result)) + len(result)  # type: ignore[arg-type]
+            return sum(map(len if kinds == {str} else characters_of, each(result))) + len(result)
         case Failure(text=text):
             return REPLY_CHARACTERS_MAX if result is TOO_LONG else len(text)
         case _:
