@@ -463,7 +463,7 @@ def add_valkey(you: Operator) -> None:
     for name in "AB":
         # That is all that Debian's package redis-server adds to the programs of redis-tools.
         you.type(f"ssh {you.hosts[name].address} ln -s redis-check-rdb /usr/bin/redis-server")
-    you.type(install, says="till: Serving.")
+    you.type(install)
     login = "--pass $(sed -n 's/^requirepass //p' ~/main/valkey.conf)"
     ask = f"ssh 10.0.0.4 redis-cli --no-auth-warning {login}"
     for name in "AB":
