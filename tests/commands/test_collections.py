@@ -19,6 +19,7 @@ from multipaxos.instruments.simulation.workloads.redis.declared import (
     Words,
     fillings_for,
 )
+from multipaxos.machines.commands import sorted_set_ranges
 from multipaxos.machines.commands.numbers import text_of_double
 from multipaxos.machines.declaring.reply_shapes import MAP, SCORED_PAIRS, SET, Shape
 from multipaxos.machines.dictionary import Dictionary
@@ -160,6 +161,15 @@ def test_too_much_work_is_refused(command: str, monkeypatch: pytest.MonkeyPatch)
 
     assert run(command) == work.TOO_COSTLY
     assert run.state == before
+
+
+def test_many_members_are_removed_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The last part is shorter than the others."""
+    run = Machine()
+    monkeypatch.setattr(sorted_set_ranges, "REMOVED_TOGETHER", 64)
+
+    assert run("ZREMRANGEBYRANK z 10 509") == 500
+    assert run("ZRANGE z 0 -1") == (*MEMBERS[:10], *MEMBERS[510:])
 
 
 @pytest.mark.parametrize(

@@ -102,6 +102,12 @@ def _select(
 
 # ----------------------------------------------------------------------------------------- commands
 
+REMOVED_TOGETHER = 2**17
+"""
+More members are removed in parts, because freeing their copies at once would stall a server.
+
+Versions with allowances must not do that, since it leaves other pages than they have logged.
+"""
 _KINDS = {"start": str, "stop": str, "offset": whole, "count": whole}
 _LIMIT = "[LIMIT offset count]"
 _RANGE = f"start stop [BYSCORE | BYLEX] [REV] {_LIMIT}"
@@ -155,8 +161,12 @@ def _remove(by: str | None, keys: Keyspace, key: str, low: str, high: str) -> Re
         kept = members.range(0, ranks.start) + members.range(ranks.stop, len(members))
         members.clear()
         members.update(kept)
-    else:
+    elif len(ranks) <= REMOVED_TOGETHER or keys.coding.has_allowances:
         members.remove(listed(members.range(ranks.start, ranks.stop), None))
+    else:
+        for left in range(len(ranks), 0, -REMOVED_TOGETHER):
+            end = ranks.start + min(left, REMOVED_TOGETHER)
+            members.remove(listed(members.range(ranks.start, end), None))
     return len(ranks)
 
 
