@@ -111,7 +111,8 @@ def compare_valkey(
             rows.append((name, *(f"{median(rates):,.0f}" for rates in zip(*turns, strict=True))))
     columns = ("jobs a second", "`multipaxos valkey`", "built-in, through the proxy", "one Redis")
     machine = report.measured_on({"redis-server": redis_version("redis-server")})
-    return [report.table(columns, rows), f"{machine}\nEach figure is the median of {repeat} runs."]
+    runs = "from one run" if repeat == 1 else f"the median of {repeat} runs"
+    return [report.table(columns, rows), f"{machine}\nEach figure is {runs}."]
 
 
 def installed(queue: str) -> str:

@@ -7,7 +7,7 @@ import pytest
 from tests.valkey.world import KEYS, TIMEOUT_SECONDS, World
 from tools.valkey_storm.odd_keeper import BUGS
 
-from multipaxos.valkey.primary import UNLOGGED_BYTES_MAX
+from multipaxos.valkey.primary import CROWD, GATHER_SECONDS, UNLOGGED_BYTES_MAX
 from multipaxos.valkey.records import CHUNK_BYTES
 
 LONG = "x" * 5 * CHUNK_BYTES
@@ -25,6 +25,22 @@ def test_reply_waits_for_the_log(world: World) -> None:
     world.run_until(lambda: read)
 
     assert write == read == [world.load_anew()] == [{"a": "1"}]
+
+
+def test_a_crowd_shares_an_append_and_a_lone_client_still_gets_on(world: World) -> None:
+    """After a crowd was answered, the next append waits for it, but only for a moment."""
+    primary = world.start()
+    crowd = [primary.ask(a=number) for number in range(CROWD)]
+    world.run_until(lambda: all(crowd))
+    before, crowd = world.head.pieces.end, []
+
+    for number in range(CROWD):
+        crowd.append(primary.ask(b=number))
+        world.run(GATHER_SECONDS / CROWD / 2)
+    world.run_until(lambda: all(crowd))
+
+    assert world.head.pieces.end == before + 1
+    assert world.write(primary, a=0, b=0) == {"a": "0", "b": "0"}
 
 
 def test_standby_takes_over_within_three_seconds(world: World) -> None:

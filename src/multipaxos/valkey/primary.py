@@ -23,6 +23,7 @@ Valkey does not replicate, and that the argument therefore does not cover.
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NoReturn, TypeAlias
 
 from msgspec.structs import replace
@@ -38,6 +39,8 @@ BEAT_SECONDS = 0.3
 """The primary writes at least this often, so that the standbys know that it lives."""
 UNLOGGED_BYTES_MAX = 4 * 2**20
 """While the log lags further behind Valkey than this, no requests are read from clients."""
+CROWD, GATHER_SECONDS = 8, 0.005
+"""While this many clients are busy, an append waits up to this long for the rest of them."""
 QUIET_SECONDS = 0.05
 """A primary that stops takes this long a silence to mean that Valkey has answered everything."""
 
@@ -84,15 +87,30 @@ class Gate:
                 return
 
     async def _commit(self) -> NoReturn:
+        expected = 0
         while True:
             await self._has_work.wait()
+            if expected >= CROWD:
+                await self._gather(expected)
             self._has_work.clear()
             held, self._held, self._is_idle = self._held, [], False
             await self._make_safe(held)
             for deliver, output in held:
                 deliver(output)
-            self._is_idle = True
+            self._is_idle, expected = True, len(held) + len(self._held)
             self._admit_waiting()
+
+    async def _gather(self, count: int) -> None:
+        """
+        Wait a moment for *count* outputs, because clients that were just answered soon ask again.
+
+        Otherwise they would form two groups that take turns, and need twice as many appends.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(GATHER_SECONDS):
+                while len(self._held) < count:
+                    self._has_work.clear()
+                    await self._has_work.wait()
 
     async def _make_safe(self, held: Held) -> None:
         """Do steps 1 and 2 of the argument."""
