@@ -18,7 +18,7 @@ def test_the_catalogue_is_complete_and_plain() -> None:
         "outsider-is-helped",
         "old-chain-serves",
         "copy-succeeds",
-        "recovery-forgets-users",
+        "users-left-behind",
     )
     of_long_work = ("patient-by-the-clock", "held-keeps-its-place", "forgotten-in-queue")
     unseen = (*of_operators, *of_long_work)

@@ -178,7 +178,7 @@ class CopiesAsSuccessor(BaseReplicatedValue):
 
 
 @bug(
-    "recovery-forgets-users",
+    "users-left-behind",
     breaks=(NEWEST_USERS,),
     plan={"operations": True, "spares": 2, "faults": "calm", "rate": 0.5},
     not_explored="the explorer knows only one chain; multipaxos simulate has an operator.",

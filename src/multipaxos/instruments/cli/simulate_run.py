@@ -176,9 +176,9 @@ def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
         page.label("the bug", bug.summary)
         page.label("its mistake", bug.mistake)
     page.label("what happened", str(violation))
-    for line in plan.swarm.describe(plan.strategies):
-        if line.startswith("quorums: "):
-            page.label(*line.split(": "))
+    for setting in plan.swarm.describe(plan.strategies):
+        if setting.startswith("quorums: "):
+            page.label(*setting.split(": "))
     if steps := plan.step_schedule():
         page.label("operator's steps", ", ".join(f"{s.kind} at {s.at:.1f} s" for s in steps))
     page.say()
