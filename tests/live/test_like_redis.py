@@ -393,6 +393,7 @@ ARGUMENTS = {
     "PING": ["", "a"],
     "SCRIPT LOAD": ["return(1)"],
     "SELECT": ["15", "16", "x", "0"],
+    "SLOWLOG GET": ["0"],  # Which commands were slow depends on the machine's load.
     **{name: ["return(nil) 0", "return({map={a=1.5}}) 0"] for name in ("EVAL", "EVAL_RO")},
     **{name: [f"{DIGEST} 0"] for name in ("EVALSHA", "EVALSHA_RO")},
     **{name: ["a"] for name in ("ECHO", "PUBSUB NUMSUB", "SCRIPT EXISTS", "WATCH")},
