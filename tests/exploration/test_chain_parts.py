@@ -119,8 +119,9 @@ def test_a_counterexample_is_replayed_as_a_trace() -> None:
     assert found.violation is not None
     assert found.violation.name == "I10 OneReader"
     leases = [event for event in events if event.kind == "lease began"]
-    assert [event.server for event in leases] == ["A", "B"]
-    until, began = leases[0].fields["until"], leases[1].seconds
+    # The bug extends each lease at once, and the trace has the true end as well as that one.
+    assert [event.server for event in leases] == ["A", "A", "B", "B"]
+    until, began = leases[1].fields["until"], leases[2].seconds
     assert isinstance(until, float)
     assert until > began
     assert case.on_the_way(found) == ()
