@@ -63,6 +63,17 @@ def test_each_step_is_taken_and_leaves_a_cluster_that_decides(kind: StepKind) ->
     assert result.steps_taken[StepKind.MAJORITY]
 
 
+def test_the_end_of_the_faults_leaves_a_drill_its_partition() -> None:
+    """A copy that reaches the real servers before it has begun halts, as it should."""
+    plan = RunPlan(seed=337066040, servers=2, spares=2, operations=True, founded=True)
+    steps = (2000023, 2000026, 2000027, 2000030)
+    plan = replace(plan, faults="calm", seconds=59, kept_faults=steps, kept_requests=())
+    drill = plan.step_schedule()[-1]
+    assert (drill.kind, int(drill.at)) == (StepKind.DRILL, 58)
+
+    assert real_run(plan).play().steps_taken[StepKind.DRILL]
+
+
 def test_a_restored_chain_claims_no_decision_on_a_link_that_it_skipped() -> None:
     """The founder's proposal decided link 0, and not the one before the backup's."""
     plan = Scripted(seed=1, kinds=(StepKind.RESTORE,), master=True, without=("master",), seconds=20)

@@ -466,7 +466,9 @@ class RandomRun:
     def _complete_step(self, runbook: Runbook) -> None:
         """Stop the faults, and check that the operator then completes its current procedure."""
         runbook.stop()
-        self.nemesis.stop()
+        # In a quiet period they have stopped already, and a partition is the operator's own.
+        if not self.nemesis.stopped:
+            self.nemesis.stop()
         self._wait_until(
             lambda: not runbook.doing,
             lambda: f"the operator's {runbook.doing} is not complete",
