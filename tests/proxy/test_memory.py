@@ -11,6 +11,7 @@ from tests.servers.proxy import Front
 from multipaxos.chain import proxy_sessions
 from multipaxos.chain.proxy_sessions import NO_SESSIONS, TOO_LONG_TO_KEEP, ProxySessions
 from multipaxos.front_end.commands.relayed import SUBMITTED_MAX, Answer
+from multipaxos.machines.internal_errors import INTERNAL_ERROR
 from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
 from multipaxos.proxy.upstream import WAITS_TOGETHER
 from multipaxos.runtime.codec.parts import snapshot_from_wire, snapshot_to_wire
@@ -137,6 +138,29 @@ def test_a_server_answers_pings_while_it_encodes_a_long_reply(
     cluster.run(4)
 
     assert (reader.read(), front.used, front.log) == ([30 * ELEMENT], used, log)
+
+
+def test_a_bug_in_encoding_a_long_reply_fails_only_that_read(
+    cluster: Cluster,
+    front: Front,
+    monkeypatch: pytest.MonkeyPatch,
+    internal_errors: list[Exception],
+) -> None:
+    """The server sends none of the reply, so the proxy's connection stays in step."""
+    cluster.ask(f"MSET a {30 * ELEMENT} b short")
+    cluster.run(1)
+
+    def broken(_answer: Answer) -> Iterator[bytes]:
+        yield b"half of it"
+        raise ZeroDivisionError
+
+    monkeypatch.setattr(Answer, "pieces", broken)
+    reader = front.connect("GET a", "GET b")
+    cluster.run(1)
+
+    assert reader.read() == [f"-{INTERNAL_ERROR.text}", "short"]
+    assert [*map(type, internal_errors)] == [ZeroDivisionError]
+    internal_errors.clear()
 
 
 def test_long_reads_let_other_replies_pass(cluster: Cluster, front: Front) -> None:
