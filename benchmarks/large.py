@@ -93,7 +93,7 @@ def fill(probe: Probe, keys: Sequence[str], size: int) -> None:
 def measure(probe: Probe, cases: Sequence[Case]) -> Iterator[tuple[bool, str]]:
     """Yield for each case whether it has passed, and its figures."""
     ways, by_keys = cycle(("master", "follower", "proxy")), lambda one: (one.size, one.keys())
-    for (size, keys), some in groupby(sorted(cases, key=by_keys), by_keys):
+    for (size, keys), (*some,) in groupby(sorted(cases, key=by_keys), by_keys):
         fill(probe, keys, size)
         for case in some:
             row, master = Row(next(ways), case.commands()), probe.master()
@@ -102,7 +102,8 @@ def measure(probe: Probe, cases: Sequence[Case]) -> Iterator[tuple[bool, str]]:
             error = error or ("" if probe.master() is master else "the master has changed")
             took = f"{time.monotonic() - began:6.1f} s, stall {stall:.3f} s  {row.way:9}"
             yield not error and stall <= SECONDS_MAX, f"{took}{case.described()}  {error}"
-            if not all(COMMANDS[line.split()[0]].reads for line in case.lines):
+            has_written = not all(COMMANDS[line.split()[0]].reads for line in case.lines)
+            if has_written and case is not some[-1]:
                 _put_back(probe, keys, size)
 
 

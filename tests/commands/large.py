@@ -20,7 +20,7 @@ FILLINGS = {
     "k": ["MSET k:#,#..."],
 }
 """What fills each large key. A first line without ``...`` is sent once for each element."""
-FILLINGS["x"].append("XREADGROUP GROUP old ann STREAMS x >")
+FILLINGS["x"].append("XREADGROUP GROUP old ann COUNT 200000 STREAMS x >")
 SMALL_KEYS = (
     *("RPUSH few 1 2 3", "SADD s1 a b c", "SADD s2 b c d", "ZADD z1 1 a 2 b", "ZADD z2 1 b 2 c"),
     *("GEOADD g1 13 52 a 13.1 52 b", "SET text abc", "PFADD p1 a b", "XADD x1 1-1 a b"),
