@@ -25,6 +25,7 @@ from multipaxos.speed.parts import ChunkedSnapshots, SnapshotPart
 from multipaxos.speed.transfer import OutgoingSnapshot
 from multipaxos.strategies.forwarding import Forwarding
 from multipaxos.strategies.recovery import Recovering
+from multipaxos.strategies.rejoin import Rejoining
 from multipaxos.strategies.strangers import MeetingStrangers
 
 Method = Callable[..., Any]
@@ -162,6 +163,7 @@ MISTAKES = {
     "founding does not listen first": Mistake(
         planted=instead(MeetingStrangers, "may_found_yet", lambda *_: True)
     ),
+    "any founding is finished": Mistake(planted=instead(Rejoining, "_may_finish", lambda *_: True)),
     "local addresses beat the chain's": Mistake(
         planted=instead(AddressBook, "follow", keep_first_address)
     ),

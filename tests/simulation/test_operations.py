@@ -129,6 +129,15 @@ def test_a_fault_that_needs_an_operator_is_found(mistake: str, plan: RunPlan, wo
         play_seeds()
 
 
+def test_a_founding_that_is_finished_for_other_founders_is_found() -> None:
+    """Wiped former members found a chain, each with another list of servers."""
+    plan = RunPlan(seed=2, spares=2, operations=True, faults="calm", rate=0.5)
+
+    with MISTAKES["any founding is finished"].planted():
+        assert "I6 QuorumsIntersect at link 0" in str(RandomRun(plan).violation())
+    assert RandomRun(plan).violation() is None
+
+
 def test_a_stray_chain_halts_and_its_server_rejoins() -> None:
     """A founder that hears nobody in time founds again; the cluster's own chain loses nothing."""
     run = real_run(Scripted(seed=1, rate=2.0))

@@ -316,15 +316,17 @@ class Rejoining(BaseReplicatedValue):
     def receive_promise(self, message: Promise) -> None:
         """Ignore a promise that would oblige this server to propose a link 0 of other founders."""
         link = message.accepted_value
-        founders = [uid for uid, _ in link.founders] if isinstance(link, Founding) else self.voters
-        if {*founders} == {*self.voters}:
+        if not isinstance(link, Founding) or self._may_finish(link):
             super().receive_promise(message)
         else:
-            # This server would count the votes of its own voters, and not those of all founders.
-            names = ", ".join(founders)
+            names = ", ".join(uid for uid, _ in link.founders)
             self._note_wait(
                 f"founds no chain, for {message.acceptor} has voted for one with {names}"
             )
+
+    def _may_finish(self, founding: Founding) -> bool:
+        """Tell whether its founders are this server's voters, whose votes it would count."""
+        return {uid for uid, _ in founding.founders} == {*self.voters}
 
     @override
     def receive_accepted(self, message: Accepted) -> None:
