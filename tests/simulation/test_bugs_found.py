@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from multipaxos.instruments.bugs import BUGS, Bug
+from multipaxos.instruments.bugs.seeds import FIRST_SEEDS
 from multipaxos.instruments.invariants.names import STEPS_ALLOWED
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.plan import RunPlan
@@ -55,49 +56,13 @@ SEEN_BEFORE = {
     ("read-from-anybody", BIDS): 75,
     ("lease-not-caught-up", BIDS): 22,
     ("lease-not-caught-up", "dictionary"): 22,
-    ("lease-not-caught-up", None): 22,
-    ("pop-for-nobody", None): 25,
-    ("window-full-of-bids", None): 13,
-    ("pop-after-timeout", None): 2,
-    ("idle-time-unrecorded", None): 6,
-    ("silent-gap", None): 8,
-    ("held-keeps-its-place", None): 5,
-    ("patient-by-the-clock", None): 5,
-    ("expiry-moved", None): 5,
-    ("hearing-is-health", None): 2,
-    ("slow-script-unchecked", None): 6,
-    ("read-behind-the-time", None): 28,
-    ("script-not-run-again", None): 1,
-    ("group-read-as-read", None): 2,
-    ("stale-last-id", None): 13,
-    ("resume-skips-link", None): 2,
-    ("early-vote-counted", None): 15,
-    ("master-helps-rival", None): 2,
-    ("early-vote-skipped", None): 14,
-    ("void-vote-kept", None): 15,
-    ("early-vote-of-any-tag", None): 640_421_053,
-    ("late-accept-unchecked", None): 284,
-    ("late-request-wins", None): 24,
-    ("grant-despite-promise", None): 74,
-    ("old-quorum-renews", None): 7,
-    ("half-is-enough", None): 6,
-    ("lease-not-waited-out", None): 17,
-    ("lease-from-catch-up", None): 34,
-    ("age-of-newest-try", None): 6,
-    ("any-value", None): 44,
-    ("forgotten-acceptance", None): 4,
-    ("renewal-granted-again", None): 17,
-    ("guessed-value", None): 42,
-    ("memory-not-waited-out", None): 13,
-    ("number-one-inherited", None): 8,
-    ("retry-without-id", None): 9,
     ("retry-without-id", "dictionary"): 9,
     ("retry-without-id", BIDS): 9,
     ("read-from-anybody", "dictionary"): 2,
     ("read-past-a-link", "dictionary"): 6,
 }
 """
-Seeds that found a bug which few others find, by what is replicated; None: what the bug's plan says.
+Like FIRST_SEEDS, but for runs that replicate something else than the bug's plan says.
 
 The search begins there, and tries up to SEEDS runs. So if a change of the workload makes a seed
 stale, the test only takes longer.
@@ -130,7 +95,7 @@ def test_seeds_find_a_bug_whatever_is_replicated(name: str, state: str) -> None:
 def test_seeds_find_a_bug_soon(bug: Bug) -> None:
     """It breaks a rule, or an invariant that it is said to; as long a run without it, none."""
     plan = plan_of(bug)
-    first = SEEN_BEFORE.get((bug.name, None), 0)
+    first = FIRST_SEEDS.get(bug.name, 0)
     for seed in range(first, first + SEEDS):
         violated = violation_of(replace(plan, seed=seed))
         if violated is not None:

@@ -26,6 +26,7 @@ from multipaxos.cli.parameters import (
 from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
 from multipaxos.composition import needs_of, strategy_names
 from multipaxos.instruments.bugs import Bug
+from multipaxos.instruments.bugs.seeds import FIRST_SEEDS
 from multipaxos.instruments.cli.options import bug_named, bug_option
 from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.simulate_run import simulate_one
@@ -310,7 +311,8 @@ def _campaign_plan(seed: int, bug: Bug | None, options: dict[str, Any]) -> Campa
             combinations=(stack,),
             rates=(pattern.rate,),
             pattern=pattern,
-            settled=frozenset(FREE),
+            settled=frozenset((*FREE, "servers")),
+            first_seed=FIRST_SEEDS.get(pattern.bug or ""),
         )
     combinations = [each for each in COMBINATIONS if each.master or not pattern.master]
     if options["without"]:

@@ -197,6 +197,8 @@ class CampaignPlan:
     settled: frozenset[str] = frozenset()
     has_service: bool = True
     """Whether some runs may have Redis clients, which exercise the real server and proxy code."""
+    first_seed: int | None = None
+    """The seed of the first run, if it is not to be drawn like the others."""
 
     def run(self, number: int, search: Search | None = None) -> "CampaignRun":
         """
@@ -208,9 +210,10 @@ class CampaignPlan:
         rest, place = divmod(number, len(self.levels))
         rest, which = divmod(rest, len(self.combinations))
         combination = self.combinations[which]
+        given = self.first_seed if number == 0 else None
         plan = replace(
             self.pattern,
-            seed=source.choice("seed", range(SEEDS)),
+            seed=source.choice("seed", range(SEEDS)) if given is None else given,
             faults=self.levels[place],
             servers=combination.servers,
             master=combination.master,

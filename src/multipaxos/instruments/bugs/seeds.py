@@ -1,0 +1,47 @@
+"""Where the simulator begins its search for a bug that few runs show, or few show clearly."""
+
+FIRST_SEEDS = {
+    "age-of-newest-try": 6,
+    "any-value": 44,
+    "early-vote-counted": 15,
+    "early-vote-of-any-tag": 346_930_753,
+    "early-vote-skipped": 14,
+    "expiry-moved": 5,
+    "forgotten-acceptance": 4,
+    "grant-despite-promise": 74,
+    "group-read-as-read": 2,
+    "guessed-value": 42,
+    "half-is-enough": 6,
+    "hearing-is-health": 2,
+    "held-keeps-its-place": 5,
+    "idle-time-unrecorded": 6,
+    "late-accept-unchecked": 284,
+    "late-request-wins": 24,
+    "lease-from-catch-up": 34,
+    "lease-not-caught-up": 22,
+    "lease-not-waited-out": 17,
+    "master-helps-rival": 2,
+    "memory-not-waited-out": 13,
+    "no-second-look": 159_940_709,
+    "number-one-inherited": 8,
+    "old-quorum-renews": 7,
+    "own-value": 4,
+    "patient-by-the-clock": 5,
+    "pop-after-timeout": 2,
+    "pop-for-nobody": 579_972_168,
+    "read-behind-the-time": 28,
+    "renewal-granted-again": 17,
+    "resume-skips-link": 2,
+    "retry-without-id": 9,
+    "script-not-run-again": 1,
+    "silent-gap": 8,
+    "slow-script-unchecked": 6,
+    "stale-last-id": 13,
+    "void-vote-kept": 15,
+    "window-full-of-bids": 29,
+}
+"""
+For each such bug, a seed that has shown it in a run of the bug's own plan.
+
+If a change to the simulator makes a seed stale, the search goes on, and only takes longer.
+"""
