@@ -6,7 +6,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from multipaxos.client.servers import Servers
+from multipaxos.client.servers import Servers, shown
 from multipaxos.front_end.port.io_worker import IoWorker
 from multipaxos.instruments.invariants.names import NO_INTERRUPTION
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -83,6 +83,9 @@ class SimulatedProxy:
         called with each new account, and may put a deliberate bug into it.
         """
         self.name, self.gate, self._plant = name, Gate(), plant
+        self._time = time
+        self.turns: list[tuple[float, str]] = []
+        """The moments at which it has begun to use another server, each with a description."""
         self.reactor: Any = Reactor(SimulatedClock(time, gate=self.gate), rng.choice(TURNS_SECONDS))
         self.paths = {port.name: NetworkPath(time, port, rng.choice(DISTANCES)) for port in ports}
         self._by_address = {path.port.address: path for path in self.paths.values()}
@@ -118,8 +121,12 @@ class SimulatedProxy:
     def closed(self, transport: Transport) -> None:
         """Do nothing. A simulated proxy never stops, so it needs no list of its connections."""
 
-    def note(self, event: str, text: str, **fields: object) -> None:
-        """Log nothing."""
+    def note(self, event: str, text: str, **fields: object) -> None:  # noqa: ARG002
+        """Remember when the proxy turns to another server, and log nothing."""
+        if event == "server":
+            ports = (path.port for path in self.paths.values())
+            (port,) = (port for port in ports if shown(port.address) == fields["address"])
+            self.turns.append((self._time.now, f"{self.name} turns to {port.name}"))
 
     alert = note
 

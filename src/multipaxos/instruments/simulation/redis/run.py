@@ -22,6 +22,7 @@ from multipaxos.chain.messages import CatchUp, Envelope
 from multipaxos.front_end.commands.actions import CommandRules
 from multipaxos.instruments.bugs import find_bug
 from multipaxos.instruments.invariants.names import APPLIED_ONCE, PROGRESS
+from multipaxos.instruments.invariants.shown import shown
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.clock import Action
 from multipaxos.instruments.simulation.cluster import SimulatedServer
@@ -40,6 +41,7 @@ from multipaxos.instruments.simulation.redis.judge.reports import (
     report_of_subscribers,
     reports_of_master,
 )
+from multipaxos.instruments.simulation.redis.judge.shown import shown_call, shown_start
 from multipaxos.instruments.simulation.redis.judge.single_copy import SingleCopy
 from multipaxos.instruments.simulation.redis.judge.verdict import Verdict
 from multipaxos.instruments.simulation.redis.lost_replies import LostReplies
@@ -49,7 +51,7 @@ from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
 from multipaxos.instruments.simulation.redis.record import Connection, Record, Route
 from multipaxos.instruments.simulation.redis.stale_reads import StaleReads
 from multipaxos.instruments.simulation.redis.surroundings import WALL_CLOCKS, RunSurroundings
-from multipaxos.instruments.simulation.redis.transcripts import is_named, transcript_of
+from multipaxos.instruments.simulation.redis.transcripts import has_word_of, is_named, transcript_of
 from multipaxos.instruments.simulation.redis.visitors import Visitors
 from multipaxos.instruments.simulation.servers.processes import Process
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
@@ -93,6 +95,8 @@ PROBED = 0.5
 POLL_SECONDS = 0.05
 MOVE_SECONDS = 0.5
 """The time in which all servers hear that a proxy's subscribers have moved with it."""
+LAST_CALLS = 5
+"""How many calls a transcript shows if none of them seems to bear on the failure."""
 UNDER_WAY_SECONDS = 0.5
 """A call without a reply that is older than this is taken to wait on purpose, as BLPOP does."""
 NOTICE_SECONDS = 0.001
@@ -348,7 +352,8 @@ class RedisRun:
         A request is served if it gets a reply that is not an error caused by a fault. Raises
         InvariantViolation if that takes longer than SERVED_SECONDS_MAX.
         """
-        end = self._cluster.time.now + SERVED_SECONDS_MAX
+        end, chosen = self._cluster.time.now + SERVED_SECONDS_MAX, self._cluster.invariants.chosen
+        links_before, last = len(chosen), None
         while self._cluster.time.now < end:
             connection = ask()
             self._await(partial(self._is_quiet, [connection]))
@@ -356,8 +361,13 @@ class RedisRun:
             if last and last.returned and not self._excuses.is_of_fault(last):
                 return
             self._cluster.run_for(10 * POLL_SECONDS)
-        why = f"not in {SERVED_SECONDS_MAX:g} s of peace"
-        raise InvariantViolation(PROGRESS, None, f"a Redis client's write was not done: {why}")
+        who = last.connection.name if last else "a Redis client"
+        what = f"{who} is not served in {SERVED_SECONDS_MAX:g} s of peace"
+        what += f", and last sent {shown_call(last)} {shown_start(last)}" if last else ""
+        newer = [*chosen.values()][links_before:]
+        links = Counter(shown(one.value) or "nothing" for one in newer)
+        instead = ", ".join(f"{count} of {link}" for link, count in links.most_common(3))
+        raise InvariantViolation(PROGRESS, None, f"{what}. Links meanwhile: {instead or 'none'}")
 
     def _await(self, condition: Callable[[], bool]) -> None:
         """
@@ -442,10 +452,10 @@ class RedisRun:
         Return a heading, followed by lines that show the clients' calls and the faults.
 
         *explanation* is the message that describes why the run failed. If it names a call, that
-        call is marked, and only the calls that may concern the same keys are shown.
+        call is marked, and only the calls that may bear on it are shown.
 
         The calls of :meth:`finish` are the same in every run. They are shown only if they are
-        named, or were under way when the run failed.
+        named, share a word with *explanation*, or were under way when the run failed.
         """
         recent = self._cluster.time.now - UNDER_WAY_SECONDS
         calls = (
@@ -453,9 +463,12 @@ class RedisRun:
             for call in self.record.calls()
             if call.called.seconds < self._plan.seconds
             or is_named(call, explanation)
+            or has_word_of(explanation, call)
             or (call.returned is None and call.called.seconds > recent)
         )
-        return transcript_of([*calls], self._nemesis.struck, explanation)
+        turns = [turn for proxy in self._proxies for turn in proxy.turns]
+        shown_calls = [*calls] or self.record.calls()[-LAST_CALLS:]
+        return transcript_of(shown_calls, self._nemesis.struck, turns, explanation)
 
     def summary(self) -> str:
         """Say how many connections and calls the Redis clients have made."""

@@ -371,7 +371,8 @@ class Ordering:
         if watch and watches.is_aborted(call):
             return f"nothing was written to the keys of its {shown_call(watch)}"
         if watch and self._ignores_write(watch, call, at):
-            return f"there was a write to the keys of its {shown_call(watch)}"
+            change = watches.shown_change(watch, self._history, at)
+            return f"{change} after its {shown_call(watch)}"
         outcome = next(self._outcomes(call, at))
         if not fits(call.replies, outcome.replies):
             return f"a single copy would give {shown_replies(outcome.replies)}"

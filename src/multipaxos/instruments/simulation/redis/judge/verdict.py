@@ -8,6 +8,7 @@ docs/reference/invariants.md.
 
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from itertools import takewhile
 from typing import NamedTuple
 
 from multipaxos.chain.proxy_sessions import OF_PROXY
@@ -256,13 +257,12 @@ class Verdict:
         messages, heard = [one.channel_and_text for one in published], connection.messages
         latest_start = sum(one.link < subscription.returned.links for one in published)
         starts = [at for at in range(latest_start + 1) if messages[at : at + len(heard)] == heard]
+        subscriber = f"{connection.name} has sent {shown_call(subscription)}. It"
         if not starts:
-            wrong = f"{connection.name} gets messages that are not those of the links, in order"
-            shown = shown_replies([[*map(list, heard)]])
-            raise InvariantViolation(NO_GAP, None, f"{wrong}: {shown}")
+            wrong = _first_difference(heard, published, latest_start)
+            raise InvariantViolation(NO_GAP, None, f"{subscriber} gets {wrong}")
         if connection.is_open and (missing := messages[starts[-1] + len(heard) :]):
-            _, text = missing[0]
-            wrong = f"{connection.name} is still subscribed, but lacks {shown_replies([text])}"
+            wrong = f"{subscriber} is still subscribed, but lacks {_shown_message(missing[0])}"
             raise InvariantViolation(NO_SILENT_WAIT, None, wrong)
 
     def _published_for(self, subscription: RecordedCall) -> list[_Published]:
@@ -276,3 +276,25 @@ class Verdict:
                 if fnmatchcase(channel, pattern):
                     published.append(_Published(step.link, (channel, text)))
         return published
+
+
+def _first_difference(
+    heard: list[tuple[bytes, bytes]], published: list[_Published], latest_start: int
+) -> str:
+    """Say which message was *heard* out of turn, from the start that explains the most."""
+
+    def agreed(start: int) -> int:
+        pairs = zip(heard, published[start:], strict=False)
+        return sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1].channel_and_text, pairs))
+
+    start = max(reversed(range(latest_start + 1)), key=agreed)
+    count = agreed(start)
+    due = [f"{_shown_message(one.channel_and_text)}, of link {one.link}" for one in published]
+    place = f"after {_shown_message(heard[count - 1])}" if count else "first"
+    expected = [*due, "none"][start + count]
+    return f"{_shown_message(heard[count])} {place}, but the next message is {expected}"
+
+
+def _shown_message(message: tuple[bytes, bytes]) -> str:
+    channel, text = message
+    return f"{shown_replies([text])} on {shown_replies([channel])}"

@@ -1,5 +1,6 @@
 """The rule of WATCH: EXEC runs if and only if no watched key was written since the WATCH."""
 
+from multipaxos.instruments.invariants.shown import shown_command
 from multipaxos.instruments.simulation.redis.judge.history import History, Place
 from multipaxos.instruments.simulation.redis.judge.single_copy import OK
 from multipaxos.instruments.simulation.redis.record import RecordedCall
@@ -43,6 +44,16 @@ def is_written(watch: RecordedCall, history: History, begin: int, end: int) -> b
         if len({_exists(place, key, database) for place in history.places[begin : end + 1]}) > 1:
             return True
     return False
+
+
+def shown_change(watch: RecordedCall, history: History, end: int) -> str:
+    """Say what first changed a watched key between the reply to *watch* and the place *end*."""
+    assert watch.returned is not None, "it has a reply"
+    begin = history.end_of(watch.returned.links)
+    at = next(at for at in range(begin, end) if is_written(watch, history, at, at + 1))
+    step = history.steps[at]
+    cause = f"applied {shown_command(step.command)}" if step.written else "let a key expire"
+    return f"link {step.link} has {cause}"
 
 
 def _exists(place: Place, key: str, database: int) -> bool:
