@@ -86,7 +86,7 @@ def fill(probe: Probe, keys: Sequence[str], size: int) -> None:
     for is_short, (*some,) in groupby(commands, lambda words: words[0] == b"XADD"):
         step = FILLED_TOGETHER if is_short else 1
         for begin in range(0, len(some), step):
-            is_done = probe.send(in_transaction(some[begin : begin + step]))
+            is_done = probe.send(some[begin : begin + step])
             assert is_done, probe.error
 
 

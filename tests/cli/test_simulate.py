@@ -13,6 +13,7 @@ from click.testing import CliRunner, Result
 
 from multipaxos.cli import main
 from multipaxos.instruments.bugs import BUGS
+from multipaxos.instruments.bugs.seeds import FIRST_SEEDS
 from multipaxos.instruments.cli import simulate_run
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan
 from multipaxos.instruments.simulation.campaigns.shrink import Shrinking
@@ -240,6 +241,97 @@ def test_a_violation_is_explained_drawn_and_reproducible() -> None:
             "Accept 2.A remove C",
             id="the members",
         ),
+        pytest.param(
+            "--seed 408081046 --servers 5 --seconds 0.5 --faults calm --elect-master --bug "
+            "late-vote-misread --clients 1 --rate 15 --founded --variety 61 --keep-requests 1 ",
+            ("Accepted 4.A", "Promise 4.A has 2.E master E", "Not drawn"),
+            "Nack 2.",
+            id="without what is refused",
+        ),
+        pytest.param(
+            "--seed 214658498 --servers 3 --seconds 0.4 --faults rough --elect-master --with "
+            "pipelining --without heartbeats --without replay --bug early-vote-skipped --clients "
+            "6 --rate 80 --founded --focus windows --keep-faults 1000001 --keep-requests 1,8 "
+            "--switch-off loss --switch-off duplication --switch-off clocks --switch-off gone ",
+            ("0.381 | | votes early for a read in link 8", "skips to link 8"),
+            "#5 Prepare",
+            id="only the link in question",
+        ),
+        pytest.param(
+            "--seed 124716194 --servers 2 --seconds 1 --faults none --bug backoff-in-step --rate "
+            "8 --founded --keep-requests 8-9 --switch-off delay ",
+            ("Prepare 2.A", "Prepare 4.B", "and so on"),
+            "Prepare 19.",
+            id="the beginning of an endless duel",
+        ),
+        pytest.param(
+            "--seed 8 --servers 3 --seconds 2 --faults rough --elect-master --state-machine "
+            "dictionary --bug silent-gap --rate 98.77 --founded --focus waiting --keep-requests 1"
+            ",3,5,11,15,21,24-26,32,48,50,53,62,68,71,73-76,81-82,91-92,115,120-121,123,126,130,1"
+            "33-135,137,150-152,155,161-162,177,181,186,190 ",
+            (
+                "gets v#51 on c2 first, but the next message is v#48",
+                "PUBLISH c1 v#48",
+                "at 0.230 <- here",
+            ),
+            "LPUSH",
+            id="the missing message",
+        ),
+        pytest.param(
+            "--seed 684664395 --servers 2 --seconds 0.3 --faults rough --elect-master --with "
+            "pipelining --without heartbeats --bug late-request-wins --clients 1 --rate 80 "
+            "--founded --focus windows --keep-faults 1000001 --keep-requests 7-8 --switch-off "
+            "loss --switch-off clocks --switch-off gone --switch-off hand-overs --switch-off "
+            "detour ",
+            ("AcceptEarly a read in link 8", "HERE: accepted a read under 1.A"),
+            "link 7",
+            id="a step that was not traced",
+        ),
+        pytest.param(
+            "--seed 346930753 --servers 3 --seconds 0.4 --faults rough --elect-master --with "
+            "pipelining --without heartbeats --bug early-vote-of-any-tag --clients 1 --rate 80 "
+            "--founded --focus windows --keep-faults none --keep-requests 1-3 --switch-off gone "
+            "--switch-off detour ",
+            ("C sends Probe to A", "- Probe -"),
+            "again: Probe",
+            id="a routine message",
+        ),
+        pytest.param(
+            "--seed 293738673 --servers 1 --seconds 0.1 --faults none --elect-master --without "
+            "pipelining --bug batch-without-timer --clients 1 --founded --keep-requests 1 "
+            "--switch-off delay ",
+            ("link 1 is chosen", "until 2.000"),
+            "until 10.",
+            id="renewals without end",
+        ),
+        pytest.param(
+            "--seed 123971638 --servers 3 --seconds 0.3 --faults rough --elect-master "
+            "--state-machine dictionary --bug new-id-for-retry --clients 1 --rate 99.12 --founded"
+            " --focus proxy --keep-faults none --keep-requests 25 --switch-off duplication "
+            "--switch-off detour --switch-off delay --switch-off clocks --switch-off gone "
+            "--switch-off lost-replies ",
+            ("LREM q\\xffl 0 c -> 0 at 0.249 0.244 proxy-1 turns to A",),
+            "AUTH",
+            id="the turn of a proxy",
+        ),
+        pytest.param(
+            "--seed 141459516 --servers 1 --seconds 0.1 --faults calm --elect-master "
+            "--state-machine dictionary --bug held-keeps-its-place --clients 1 --rate 99.64 "
+            "--founded --focus scripts --keep-requests none --switch-off delay ",
+            ("SET slow 6", "-> no reply <- here"),
+            "PUBLISH",
+            id="the script that is waited for",
+        ),
+        pytest.param(
+            "--seed 582041233 --servers 3 --seconds 2 --faults rough --elect-master "
+            "--state-machine dictionary --bug watch-unchecked --rate 98.62 --founded --focus "
+            "scripts --keep-requests 1-2,6,10-12,15-23,25-26,29-32,37,42-43,46,48-49,52,54,57-58,"
+            "62,65-67,73,77-79,82,84-85,87,89-91,93,97,101,105,108-110,113,115-116,120-121,123,12"
+            "6,129,133,135,140,143,147-148,151-152,155-158,164,167,172-173,177-178,181 ",
+            ('but link 68 has applied MSET "a"', "WATCH a in database 1 -> OK at 0.666 <- here"),
+            "0.687 client-4",
+            id="the write that a WATCH has missed",
+        ),
     ],
 )
 def test_a_counterexample_shows_what_it_blames_and_little_else(
@@ -261,6 +353,17 @@ def test_the_trace_of_a_violation_can_be_drawn(tmp_path: Path) -> None:
 
     assert result.exit_code == 1
     assert CliRunner().invoke(main, ["diagram", str(path)]).exit_code == 0
+
+
+def test_the_search_for_a_rare_bug_begins_with_a_seed_that_shows_it(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Otherwise a learner would wait minutes for the report."""
+    monkeypatch.setattr(simulate_run, "Shrinking", partial(Shrinking, attempts_max=0))
+
+    result = simulate("--bug", "any-value")
+
+    assert f"Run 1, with seed {FIRST_SEEDS['any-value']}, failed." in result.stdout
 
 
 def test_a_bug_that_needs_masters_gets_them() -> None:

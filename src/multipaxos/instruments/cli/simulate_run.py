@@ -2,7 +2,6 @@
 
 import gc
 import time
-from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,12 +14,6 @@ from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.invariants.names import (
     ALL_RULES,
-    HARMLESS_COPY,
-    LINEARIZABLE,
-    NEWEST_USERS,
-    OF_ONE_LINK,
-    ONE_CHAIN,
-    STEPS_ALLOWED,
 )
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.shrink import ATTEMPTS_MAX, Shrinking
@@ -30,13 +23,12 @@ from multipaxos.instruments.simulation.plan import RunPlan, render_numbers
 from multipaxos.instruments.simulation.random_run import RunResult
 from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
 from multipaxos.machines.register import Register
-from multipaxos.trace import TraceEvent, write_trace
+from multipaxos.trace import write_trace
 from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.words.values import counted
 
 SILENT_SECONDS = 10.0
 """Without a terminal, a search for a smaller run reports this often."""
-DIAGRAM_LINES_MAX = 120
 NO_REDIS_CLIENTS = (
     "This run has ordinary clients. Redis clients need --state-machine dictionary, fixed members, "
     "and with a master the strategies forwarding and detours."
@@ -185,7 +177,10 @@ def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
     if run.redis is None:
         cluster = run.cluster
         cluster.servers[cluster.acting].trace.record("violated", violation.traced)
-        lines = _diagram(cluster.trace.events, plan, violation, page.diagram_width)
+        # Drawing is imported only now, so that a run without a violation starts sooner.
+        from multipaxos.instruments.cli.simulate_diagram import diagram_of
+
+        lines = diagram_of(cluster.trace.events, plan, violation, page.diagram_width)
     else:
         lines = map(Text, run.redis.transcript(violation.explanation))
     for line in lines:
@@ -196,55 +191,10 @@ def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
         page.console.print(Text(bug.commands[0]))
 
 
-def _diagram(
-    events: Sequence[TraceEvent], plan: RunPlan, violation: InvariantViolation, width: int
-) -> Iterator[Text]:
-    """Yield the lines that draw what has led to the *violation*, and their legend."""
-    from multipaxos.instruments import diagram
-    from multipaxos.instruments.diagram.selection import outlined_before, without_repeats
-
-    scene = diagram.stage(events)
-    if _is_within_a_link(plan, violation):
-        scene = diagram.select(scene, link=violation.link)
-    elif violation.first_link is not None:
-        scene = outlined_before(scene, violation.first_link)
-    elif violation.name in (ONE_CHAIN, HARMLESS_COPY, NEWEST_USERS):
-        scene = outlined_before(scene, None)
-    elif violation.name != LINEARIZABLE:
-        # The link before may have granted the lease or the vote that is in question.
-        newest = max(step.instance or 0 for step in scene.steps)
-        scene = outlined_before(scene, (violation.link or newest) - 1)
-    scene = diagram.collapse(without_repeats(scene))
-    yield from _shortened([*diagram.draw_text(scene, width=width).split("\n")])
-    if marks := diagram.legend(scene):
-        yield marks
-
-
-def _is_within_a_link(plan: RunPlan, violation: InvariantViolation) -> bool:
-    """Tell whether the other links do not matter. They may, if they grant a lease or a vote."""
-    is_of_paxos = violation.name in OF_ONE_LINK or (
-        violation.name == STEPS_ALLOWED and not plan.master
-    )
-    return is_of_paxos and not plan.changes_members
-
-
 def _size(plan: RunPlan) -> str:
     faults, requests = len(plan.fault_schedule()), len(plan.request_schedule())
     sizes = counted(plan.servers, "server"), counted(faults, "fault"), counted(requests, "request")
     return f"{', '.join(sizes)}, {plan.seconds:g} s"
-
-
-def _shortened(lines: Sequence[Text]) -> Iterator[Text]:
-    """Yield *lines*; if there are too many, only the heading and the end, where it breaks."""
-    if len(lines) <= DIAGRAM_LINES_MAX:
-        yield from lines
-        return
-    yield lines[0]
-    left_out = len(lines) - DIAGRAM_LINES_MAX
-    yield Text(
-        f"... {left_out} more lines: see them with --trace FILE and multipaxos diagram", style="dim"
-    )
-    yield from lines[-DIAGRAM_LINES_MAX + 1 :]
 
 
 def tell_command(page: Page, plan: RunPlan) -> None:

@@ -1,8 +1,9 @@
 """Shortens a long diagram: selects a time range or a link, and collapses repetition."""
 
+import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from itertools import compress, count
 
 from multipaxos.instruments.diagram.index import LATE_VOTES, QUERIES, SYNC
 from multipaxos.instruments.diagram.steps import (
@@ -20,17 +21,23 @@ REPEATED_MIN = 4
 """Runs with fewer routine or repeated messages than this are not collapsed."""
 BLAMED_STEPS = 8
 """This many steps before a broken invariant are never collapsed."""
+ENDLESS_STEPS = 50
+"""This many steps are shown of a run that goes round in circles."""
+ENDLESS_REPEATS = 3
+"""Each step of such a run is shown at most this often."""
 
 REPEATABLE = frozenset({"timer fired", "promised", "accepted", "refused"})
 """The kinds of note that come with each retransmission."""
 
 OF_LIVES = frozenset(
-    {"started", "crashed", "stopped", "halted", "paused", "resumed", "wiped", "lease began"}
+    {"started", "crashed", "stopped", "halted", "paused", "resumed", "wiped"}
+    | {"lease began", "caught up"}
 )
 """The kinds of note that stay in an outline."""
 
 NOTHING_ELSE = ", nothing else"
 REPETITION = "repetitions"
+_BEFORE_ADVICE = re.compile(r"(: .*?)[:.] .*")
 
 
 def select(
@@ -84,13 +91,18 @@ def outlined_before(scene: Scene, link: int | None) -> Scene:
     Reduce what happens before *link* to an outline; with None, everything.
 
     The outline has the choices, the members, the partitions, and the servers' lives. The details
-    begin with the last call of a client before *link*.
+    begin with the last call of a client before *link*. Early votes on later links stay.
     """
     steps = scene.steps
-    is_of_link = (_is_heading(s) and link is not None and (s.instance or 0) >= link for s in steps)
-    begin = next(compress(count(), is_of_link), len(steps))
+    is_later = [link is not None and (step.instance or 0) >= link for step in steps]
+    headings = (at for at, step in enumerate(steps) if is_later[at] and _is_heading(step))
+    begin = next(headings, len(steps))
     calls = [at for at, s in enumerate(steps[:begin]) if _is_call(s, scene)]
-    outline = [s for at, s in enumerate(steps[:begin]) if _is_outline(s) or at in calls[-1:]]
+    outline = (
+        step
+        for at, step in enumerate(steps[:begin])
+        if _is_outline(step) or at in calls[-1:] or (is_later[at] and not step.routine)
+    )
     return replace(scene, steps=(*outline, *steps[begin:]))
 
 
@@ -118,10 +130,81 @@ def without_repeats(scene: Scene) -> Scene:
         looks = step.instance, _appearance(step), isinstance(step, Arrow) and step.refused
         is_under_way = isinstance(step, Arrow) and step.tip is Tip.UNDER_WAY
         is_idle = is_under_way or step.routine in (SYNC, QUERIES, LATE_VOTES)
-        is_last = step.seconds == scene.steps[-1].seconds
-        if not is_last and (is_idle or (looks in seen and _is_void_if_repeated(step))):
+        if is_idle or (looks in seen and _is_void_if_repeated(step)):
             dropped.add(at)
         seen.add(looks)
+    return _without(scene, dropped)
+
+
+def without_refusals(scene: Scene) -> Scene:
+    """Leave out of a counterexample the messages that are lost or refused, and the Nacks."""
+    return _without(scene, {at for at, step in enumerate(scene.steps) if _is_in_vain(step)})
+
+
+def _is_in_vain(step: DiagramStep) -> bool:
+    if isinstance(step, Arrow):
+        return step.refused or step.tip is Tip.LOST or step.kind == "Nack"
+    return isinstance(step, Note) and step.kind == "refused"
+
+
+def outlined_around(scene: Scene, link: int | None) -> Scene:
+    """
+    Reduce a counterexample to an outline, apart from the steps that concern *link*.
+
+    Messages of the same type as the last one stay too, once each, since that one is blamed.
+    """
+    arrows = [step for step in scene.steps if isinstance(step, Arrow)]
+    blamed, seen, dropped = arrows[-1].kind, set[object](), set[int]()
+    for at, step in enumerate(scene.steps):
+        is_like_blamed = isinstance(step, Arrow) and step.kind == blamed
+        is_wanted = (is_like_blamed or step.instance == link) and _appearance(step) not in seen
+        if not (is_wanted or _is_outline(step)):
+            dropped.add(at)
+        seen.add(_appearance(step))
+    return _without(scene, dropped)
+
+
+def without_endless_rounds(scene: Scene) -> Scene:
+    """Keep only the first of many steps between the last choice and the broken invariant."""
+    begin = max((at for at, step in enumerate(scene.steps) if _is_choice(step)), default=0)
+    times, dropped = Counter[object](), set[int]()
+    for at, step in enumerate(scene.steps[begin:], begin):
+        is_renewal = isinstance(step, Note) and step.kind == "lease began"
+        looks = "renewal" if is_renewal else _appearance(step)
+        times[looks] += 1
+        if times[looks] > ENDLESS_REPEATS:
+            dropped.add(at)
+    *steps, broken = _without(scene, dropped).steps
+    end = begin + ENDLESS_STEPS
+    if len(steps) <= end + BLAMED_STEPS:
+        return replace(scene, steps=(*steps, broken))
+    so_on = Banner(
+        seconds=steps[end].seconds,
+        lives=steps[end].lives,
+        words=f"and so on, for {len(steps) - end:,} steps",
+        kind=BannerKind.SKIPPED,
+    )
+    return replace(scene, steps=(*steps[:end], so_on, broken))
+
+
+def _is_choice(step: DiagramStep) -> bool:
+    return isinstance(step, Banner) and step.kind is BannerKind.CHOSEN
+
+
+def with_short_halts(scene: Scene) -> Scene:
+    """Keep only why a server halts, without the advice for its operator."""
+    steps = (
+        replace(step, words=_BEFORE_ADVICE.sub(r"\1", step.words))
+        if isinstance(step, Note) and step.kind == "halted"
+        else step
+        for step in scene.steps
+    )
+    return replace(scene, steps=tuple(steps))
+
+
+def _without(scene: Scene, places: set[int]) -> Scene:
+    """Leave out the steps at these *places*, apart from those of the last instant."""
+    dropped = {at for at in places if scene.steps[at].seconds < scene.steps[-1].seconds}
     # A late message is drawn twice: when it leaves, and when it ends.
     tags = {step.tag for at in dropped if isinstance(step := scene.steps[at], Arrow)} - {None}
     kept = (

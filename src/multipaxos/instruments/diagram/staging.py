@@ -66,6 +66,8 @@ class _Stager:
         broken = {event.fields["link"] for event in events if event.kind == "violated"}
         self.renewals = renewals_in(events) - broken
         """The links that are routine. One that breaks an invariant is not, whatever it holds."""
+        self._blame = str([event.fields for event in events if event.kind == "violated"])
+        """What the trace says about the invariants that were broken."""
         self.link: int | None = None
         """The link that was announced last."""
         self.servers_in: dict[Life, set[str]] = {life: set() for life in CONDITIONS}
@@ -124,8 +126,10 @@ class _Stager:
         message, instance = sent.message, sent.instance
         routine = self._routine_of_message(sent)
         if routine and sent.ended is None and self.index.sees_all:
-            # A routine message cut off by the end of the trace is irrelevant.
-            return
+            # A routine message cut off by the end of the trace is irrelevant, unless it is blamed.
+            if f"sends {message['type']} to {sent.receiver}" not in self._blame or sent.again:
+                return
+            routine = ""
         if "proposal_id" in message and instance is not None:
             yield from self._turn_to(place, instance, routine)
         words = self._message_words(sent)
@@ -142,6 +146,7 @@ class _Stager:
             again=sent.again,
             saved=not leaves and sent.fate is Fate.DELIVERED and self._mark(sent.receiver),
             refused=not leaves and "refused" in self.index.causes.kinds(place),
+            kind=message["type"],
         )
 
     def _routine_of_message(self, sent: Transmission) -> str:

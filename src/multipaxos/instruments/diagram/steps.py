@@ -70,7 +70,7 @@ class Arrow(_Placed):
 
     *left* is the trace position of its departure, if known. A delayed message has two steps with
     the same *tag*: its departure and its end. *short* is a compact label. *saved* and *refused* say
-    whether the receiver saved its state, or refused the message.
+    whether the receiver saved its state, or refused the message. *kind* is the message's type.
     """
 
     start: str
@@ -85,6 +85,7 @@ class Arrow(_Placed):
     saved: bool = False
     refused: bool = False
     by_client: bool = False
+    kind: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
