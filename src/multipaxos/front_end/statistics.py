@@ -11,6 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import groupby
 from operator import itemgetter
 
 from multipaxos.chain.links import Chosen, Outcome
@@ -49,6 +50,7 @@ _SUBCOMMANDS = {
 Maps commands such as XINFO to the names of their subcommands. As in Redis, each of these
 subcommands is counted separately.
 """
+_WITH_SUBCOMMANDS = frozenset(_SUBCOMMANDS)
 _name_of = itemgetter(0)
 
 
@@ -90,11 +92,11 @@ class Statistics:
 
     def add_calls(self, commands: Sequence[Command], seconds: float) -> None:
         """Count *commands*, which were answered together. *seconds* is the time that each took."""
-        names = [*map(_name_of, commands)]
-        if not _SUBCOMMANDS.keys().isdisjoint(names):
-            names = [*map(name_in, commands)]
-        for name in {*names}:
-            counts, calls = self.commands[name], names.count(name)
+        names = sorted(map(_name_of, commands))
+        if not _WITH_SUBCOMMANDS.isdisjoint(names):
+            names = sorted(map(name_in, commands))
+        for name, (*same,) in groupby(names):
+            counts, calls = self.commands[name], len(same)
             counts.calls += calls
             counts.seconds += calls * seconds
 

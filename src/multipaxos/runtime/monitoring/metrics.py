@@ -11,7 +11,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import accumulate, product
+from itertools import accumulate, groupby, product
 from math import inf
 from operator import itemgetter
 from typing import TypeAlias
@@ -66,6 +66,8 @@ Labels: TypeAlias = tuple[str, ...]
 OUTCOMES = {Chosen: "chosen", Refused: "refused", Unknown: "unknown"}
 SAVE_BUCKETS = (1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
 REQUEST_BUCKETS = (*SAVE_BUCKETS[1:], 5.0, 10.0)
+
+_name_of = itemgetter(0)
 
 
 class Histogram:
@@ -160,10 +162,9 @@ class Metrics(Collector):
         If they were applied, their duration is recorded as a single measurement.
         """
         ended = OUTCOMES[kind]
-        names = list(map(itemgetter(0), commands))
-        for name in set(names):
+        for name, (*same,) in groupby(sorted(map(_name_of, commands))):
             label = name if (name, ended) in self._ended else "other"
-            self._ended[label, ended] += names.count(name)
+            self._ended[label, ended] += len(same)
         if kind is Chosen:
             is_read = all(map(self._machine.is_read, commands))
             (self._read_seconds if is_read else self._write_seconds).observe(seconds)
