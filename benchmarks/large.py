@@ -21,7 +21,7 @@ from tests.commands import large
 from tests.commands.large import fillings_of, keys_in, words_of
 
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
-from multipaxos.machines.keyed import CLEARING, COMMANDS
+from multipaxos.machines.keyed import COMMANDS
 
 MILLION, MANY, REPEATS = 1_000_000, 200_000, 100_000
 FILLED_TOGETHER = 20_000
@@ -48,9 +48,9 @@ class Case(NamedTuple):
         """Return what the client sends."""
         if self.kind == "alone":
             return [words_of(self.lines[0], self.size)]
-        each = [
-            words_of(line, self.size, at) for at, line in zip(range(REPEATS), cycle(self.lines))
-        ]
+        # Each line gets a destination of its own, because they store different types.
+        lines = [line.replace(" other", f" other{at}") for at, line in enumerate(self.lines)]
+        each = [words_of(line, self.size, at) for at, line in zip(range(REPEATS), cycle(lines))]
         if self.kind == "MULTI":
             return in_transaction(each)
         return [(b"EVAL", SCRIPT, b"0", *(w for one in each for w in (b"%d" % len(one), *one)))]
@@ -62,15 +62,16 @@ class Case(NamedTuple):
 
 
 def all_cases(*, is_each: bool) -> list[Case]:
-    """Return the cases. Unless *is_each* is true, the small commands share one request."""
-    small = [one for one in (*large.SMALL_WRITES, *large.SMALL_READS) if one not in large.FEWER]
-    mixed = [line for line in small if line.split()[0] not in CLEARING and line not in large.APART]
+    """Return the cases. Unless *is_each* is true, most small commands share one request."""
+    small = (*large.SMALL_WRITES, *large.SMALL_READS)
+    mixed = [line for line in small if line not in large.APART]
+    alone = [line for line in small if line not in large.FEWER] if is_each else large.APART
     return [
         *(Case("alone", MILLION, [line]) for line in large.MILLION),
         *(Case("alone", MANY, [line]) for line in large.OTHERS),
         *(
             Case(kind, MANY, lines)
-            for lines in ([[line] for line in small] if is_each else [mixed])
+            for lines in (*([line] for line in alone), mixed)
             for kind in ("MULTI", "script")
         ),
     ]

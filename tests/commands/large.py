@@ -118,10 +118,8 @@ FEWER = tuple(
     if line.startswith(("XREADGROUP", "XCLAIM", "XAUTOCLAIM", "PFMERGE", "GEORADIUS", "GEOSEARCH"))
 )
 """These do several things each, so that a request holds fewer of them, but at least 25,000."""
-APART = tuple(
-    line for line in SMALL_WRITES if line.startswith(("XSETID", "LSET", "LREM")) or " other" in line
-)
-"""Among the others, which change their keys, these would fail, or search a whole list in vain."""
+APART = tuple(line for line in SMALL_WRITES if line.startswith(("XSETID", "LSET", "LREM", "FLUSH")))
+"""Among the others, these would fail, search a whole list in vain, or remove the others' keys."""
 OF_SERVERS = frozenset({"EXPIRED", "PRESENT", "EVALSHA"})
 """The declared commands that only servers send, or that no client can reach."""
 _SCATTER = 7919
