@@ -337,6 +337,25 @@ def test_the_pages_that_links_replaced_count_towards_the_limit(
     assert 5 <= log.complete_after.link <= 8
 
 
+def test_the_commands_of_a_link_that_flushes_are_not_read_again(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A transaction may replace all data. Going through it would stall the event loop."""
+    machine, log = find_machine("dictionary"), ChangeLog(1)
+    charter = replace(CHARTER, rules=Rules(sessions_max=9, machine_version=machine.version))
+    writes = [("FLUSHALL",), ("SET", "new", "1")]
+    reload = ("TRANSACTION", *(word for one in writes for word in (str(len(one)), *one)))
+    link = link_of(Update(request_id=request(1), command=reload, since=1))
+    before = Snapshot(value=Map(old="1"), charter=charter)
+    effect = apply_link(before, 1, link, machine=machine, sessions_max=9)
+
+    with monkeypatch.context() as patch:
+        patch.delattr("multipaxos.machines.execution.commands_of")
+        log.take(*effect.changes)
+
+    assert values_after(log, 0) == [None, "1"]
+
+
 def test_changes_are_computed_at_the_time_of_their_link() -> None:
     """A key that had expired by then was missing, however much later somebody asks."""
     log, before, commands = ChangeLog(1), Map({"k": ("5", 1000)}), (("INCR", "k"),)

@@ -137,6 +137,7 @@ class Applied(NamedTuple):
     quicker with the state *after* them. They change no other *keys*. Either is None if not at hand.
     With *is_routine*, they have replaced only short values. Beside the entries of their keys, they
     have replaced *page_bytes* of collections. The changes of a long link may be *found* already.
+    *cleared* has the numbers of the databases that they have flushed.
     """
 
     link: int
@@ -149,6 +150,7 @@ class Applied(NamedTuple):
     is_routine: bool = False
     page_bytes: int = 0
     found: tuple[Change, ...] | None = None
+    cleared: frozenset[int] = frozenset()
 
 
 @dataclass(init=False)

@@ -27,7 +27,13 @@ from multipaxos.chain.proxy_sessions import (
     ProxySessions,
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
-from multipaxos.machines.execution import Application, apply_within, flushed_by, for_brief_reads
+from multipaxos.machines.execution import (
+    Application,
+    apply_within,
+    cleared_by,
+    flushed_by,
+    for_brief_reads,
+)
 from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.requests import (
     RESULT_CHARACTERS_MAX,
@@ -197,10 +203,9 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
         outcomes.append((request_id, outcome))
     value, named, is_routine = tally.state, machine.keys_of_all(done), tally.era is first.era
     flushed = flushed_by(machine, done, value) if named is None else None
-    changed = flushed.names if flushed else named
-    digest = (
-        digest_after(snapshot.digest, flat(value), changed, machine) if done else snapshot.digest
-    )
+    digest = snapshot.digest
+    if done:
+        digest = digest_after(digest, flat(value), flushed.names if flushed else named, machine)
     after = snapshot.replaced(
         value=value,
         sessions=sessions,
@@ -225,8 +230,14 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
         is_routine=is_routine,
         page_bytes=max(0, tally.replaced - first.replaced),
     )
-    listed = {*written} if len(written) <= WRITTEN_KEYS_MAX else None
-    return Effect(after, tuple(outcomes), (changes,) if applied else (), listed)
+    if flushed:
+        changes = changes._replace(cleared=cleared_by(machine, applied))
+    return Effect(
+        after,
+        tuple(outcomes),
+        (changes,) if applied else (),
+        {*written} if len(written) <= WRITTEN_KEYS_MAX else None,
+    )
 
 
 def _read_in_link(machine: StateMachine, state: State, read: Command, time: int) -> Result:

@@ -392,7 +392,16 @@ def in_database(machine: StateMachine, command: Command, database: int) -> Comma
     return (name, stored_name(database, command[1]), *command[2:]) if name == WATCHED else command
 
 
-def flushed_by(machine: StateMachine, requests: Iterable[Command], after: State) -> Flushed | None:
+def cleared_by(machine: StateMachine, requests: Iterable[Command]) -> frozenset[int]:
+    """Return the numbers of the databases that *requests* flush."""
+    keyed = inner(machine)
+    if not isinstance(keyed, KeyedMachine):
+        return frozenset()
+    commands = chain.from_iterable(map(commands_of, requests))
+    return frozenset(chain.from_iterable(map(keyed.cleared_by, commands)))
+
+
+def flushed_by(machine: StateMachine, requests: Sequence[Command], after: State) -> Flushed | None:
     """
     Return the databases flushed by *requests*, and the keys that the requests may have written.
 
@@ -402,8 +411,7 @@ def flushed_by(machine: StateMachine, requests: Iterable[Command], after: State)
     keyed = inner(machine)
     if not (knows_databases(machine) and isinstance(keyed, KeyedMachine)):
         return None
-    commands = [*chain.from_iterable(map(commands_of, requests))]
-    cleared = frozenset(chain.from_iterable(map(keyed.cleared_by, commands)))
+    commands, cleared = chain.from_iterable(map(commands_of, requests)), cleared_by(keyed, requests)
     named = chain.from_iterable(map(keyed.keys, commands))
     names = {name for name in named if split_name(name)[0] not in cleared}
     names.update(stored_name(number, key) for number in cleared for key in only(after, number))

@@ -16,7 +16,6 @@ from immutables import Map
 
 from multipaxos.chain.effects import Applied, Changes
 from multipaxos.configuration.limits import END_OF_LINK
-from multipaxos.machines.execution import flushed_by
 from multipaxos.machines.keyspace.databases import only, split_name
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.keyspace.flat import flat
@@ -154,7 +153,7 @@ class ChangeLog:
         that case, record that their changes are missing.
         """
         keys = news.keys
-        if keys is None and isinstance(news, Applied):
+        if keys is None and isinstance(news, Applied) and not news.cleared:
             keys = news.machine.keys_of_all(news.commands)
         for follower in self.followers:
             follower(news, keys)
@@ -403,8 +402,8 @@ def _replaced_by(applied: Applied, keys: Iterable[str] | None) -> int:
 
 def _cleared(applied: Applied) -> list[Entries]:
     """Return the former contents of the databases that the log entry *applied* has flushed."""
-    flushed = flushed_by(applied.machine, applied.commands, None)
-    return [only(applied.before, number) for number in (flushed.databases if flushed else (0,))]
+    # The older machines have only one database.
+    return [only(applied.before, number) for number in applied.cleared or (0,)]
 
 
 def _size_of_entry(entry: State) -> int:
