@@ -15,7 +15,7 @@ from multipaxos.chain.links import Chosen
 from multipaxos.front_end.commands import resp, transactions
 from multipaxos.front_end.commands.actions import Propose
 from multipaxos.front_end.commands.request_reader import RequestReader
-from multipaxos.front_end.port import dispatch
+from multipaxos.front_end.port import budget, dispatch
 from multipaxos.front_end.port.connection import ClientConnection
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Result
@@ -377,3 +377,16 @@ def test_the_loop_does_not_count_all_of_a_reply_with_many_lists() -> None:
 
     assert counted.call_count < 10
     assert resp.estimated_length(entries[:9]) == resp.characters_of(entries[:9])
+
+
+def test_a_reply_of_many_long_lists_is_estimated_from_few_items() -> None:
+    """Counting each entry that XREAD finds in 100 long streams would stall for seconds."""
+    entries = tuple((f"1-{number:05}", ("field", "value")) for number in range(10_000))
+    reply = tuple((f"stream{number}", entries[number:] + entries[:number]) for number in range(100))
+    exact, clients = 100 * 10_000 * (5 * 8 + 17), budget.Budget[str](2**30, pytest.fail)
+
+    with patch.object(budget, "_parts_of", side_effect=budget._parts_of) as examined:  # noqa: SLF001
+        clients.refer("reader", reply)
+
+    assert examined.call_count < 2 * budget.ITEMS_MAX
+    assert 0.9 * exact < clients.used_bytes < 1.1 * exact

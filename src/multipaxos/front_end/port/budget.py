@@ -24,6 +24,8 @@ ITEMS_MAX = 16 * 1024
 The maximum number of items that are examined to compute the memory use of a list. For a longer
 list, the memory use is estimated from a sample of its items.
 """
+NESTED_ITEMS_MIN = 16
+"""A list within a list is sampled only if it has at least this many items."""
 
 
 class Budget(Generic[K]):
@@ -96,15 +98,25 @@ class Budget(Generic[K]):
             self.evict(largest)
 
 
-def _parts_of(result: Result) -> dict[int, int]:
-    """Map the id() of each long string and each tuple in *result* to its size in bytes."""
+def _parts_of(result: Result, items_max: int = ITEMS_MAX) -> dict[int, int]:
+    """
+    Map the id() of each long string and each tuple in *result* to its size in bytes.
+
+    A list of over *items_max* items is sampled. The lists within it share that number.
+    """
     if not isinstance(result, tuple):
         return {id(result): len(result)} if isinstance(result, str) else {}
-    step, own = len(result) // ITEMS_MAX + 1, ITEM_BYTES * len(result)
+    step, own = len(result) // items_max + 1, ITEM_BYTES * len(result)
+    sample = result[::step]
+    share = max(NESTED_ITEMS_MIN, items_max // ([*map(type, sample)].count(tuple) or 1))
     parts: dict[int, int] = {}
-    for item in result[::step]:
+    for item in sample:
         if isinstance(item, str) and (step > 1 or len(item) < SHARED_CHARACTERS_MIN):
             own += step * len(item)
         elif isinstance(item, str | tuple):
-            parts |= _parts_of(item)
+            parts |= (nested := _parts_of(item, share))
+            if step > 1:
+                # The items that were skipped are taken to be alike, apart from any large parts.
+                small = (size for size in nested.values() if size < SHARED_CHARACTERS_MIN)
+                own += (step - 1) * sum(small)
     return parts | {id(result): own}
