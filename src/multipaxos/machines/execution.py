@@ -393,10 +393,8 @@ def in_database(machine: StateMachine, command: Command, database: int) -> Comma
 
 
 def cleared_by(machine: StateMachine, requests: Iterable[Command]) -> frozenset[int]:
-    """Return the numbers of the databases that *requests* flush."""
-    keyed = inner(machine)
-    if not isinstance(keyed, KeyedMachine):
-        return frozenset()
+    """Return the numbers of the databases that *requests* flush. *machine* must be built in."""
+    keyed = cast("KeyedMachine", inner(machine))
     commands = chain.from_iterable(map(commands_of, requests))
     return frozenset(chain.from_iterable(map(keyed.cleared_by, commands)))
 
