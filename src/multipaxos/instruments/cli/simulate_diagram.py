@@ -83,7 +83,8 @@ def _with_blamed_step(scene: Scene, whole: Scene, violation: InvariantViolation)
 
     The checker may stop a server before its step is traced, so a note says what the server does.
     """
-    *steps, broken = scene.steps
+    broken = whole.steps[-1]
+    steps = [step for step in scene.steps if step is not broken]
     last_instant = [step for step in whole.steps if step.seconds == broken.seconds]
     arrived = [s for s in last_instant if isinstance(s, Arrow) and s.tip is Tip.ARRIVES]
     steps += [step for step in arrived[-1:] if step not in steps and not step.routine]
