@@ -18,8 +18,8 @@ RELEASED = [
     for line in (Path(__file__).parents[1] / "releases/commands").read_text().splitlines()
     for version, _, declaration in [line.partition(" ")]
 ]
-LAST = max(5, *(version for version, _ in RELEASED))
-"""The newest frozen version. The fifth changed what commands do, but none of their declarations."""
+LAST = max(version for version, _ in RELEASED)
+"""The newest frozen version."""
 
 STEPS = """
 Version {version} differs from what its release has: {difference}.

@@ -202,7 +202,7 @@ def _apply_updates(  # noqa: C901, PLR0912, PLR0915 - a call would slow down eve
                     forgotten_before = max(forgotten_before, oldest.link + 1)
         outcomes.append((request_id, outcome))
     value, named, is_routine = tally.state, machine.keys_of_all(done), tally.era is first.era
-    flushed = flushed_by(machine, done, value) if named is None else None
+    flushed = flushed_by(machine, done, tally) if named is None else None
     digest = snapshot.digest
     if done:
         digest = digest_after(digest, flat(value), flushed.names if flushed else named, machine)

@@ -46,6 +46,7 @@ from multipaxos.machines.keyspace.quota import (
     over_quota,
     sized_state_of,
 )
+from multipaxos.machines.keyspace.revocation import survivors
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps
 from multipaxos.machines.keyspace.work import (
     BRIEF_WORK,
@@ -399,7 +400,9 @@ def cleared_by(machine: StateMachine, requests: Iterable[Command]) -> frozenset[
     return frozenset(chain.from_iterable(map(keyed.cleared_by, commands)))
 
 
-def flushed_by(machine: StateMachine, requests: Sequence[Command], after: State) -> Flushed | None:
+def flushed_by(
+    machine: StateMachine, requests: Sequence[Command], after: SizedState
+) -> Flushed | None:
     """
     Return the databases flushed by *requests*, and the keys that the requests may have written.
 
@@ -410,9 +413,16 @@ def flushed_by(machine: StateMachine, requests: Sequence[Command], after: State)
     if not (knows_databases(machine) and isinstance(keyed, KeyedMachine)):
         return None
     commands, cleared = chain.from_iterable(map(commands_of, requests)), cleared_by(keyed, requests)
-    named = chain.from_iterable(map(keyed.keys, commands))
-    names = {name for name in named if split_name(name)[0] not in cleared}
-    names.update(stored_name(number, key) for number in cleared for key in only(after, number))
+    names = {*chain.from_iterable(map(keyed.keys, commands))}
+    if not keyed.coding.spares_valkeys:
+        names = {name for name in names if split_name(name)[0] not in cleared}
+    for number in cleared:
+        entries = only(after.state, number)
+        left: Iterable[str] = entries
+        if keyed.coding.spares_valkeys:
+            # A Valkey's keys are unchanged, and too many to list. Only locks have survived besides.
+            left = dict(survivors(0, entries, after.notable_of(number).keys))
+        names.update(stored_name(number, key) for key in left)
     return Flushed(cleared, tuple(sorted(names)))
 
 

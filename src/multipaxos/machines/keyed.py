@@ -251,6 +251,13 @@ class KeyedMachine(StateMachine):
                 contain_in_link(error)
         return tuple(map(TAGS[database].__add__, keys)) if database else keys
 
+    def erases_valkey(self, before: SizedState, commands: Iterable[Command]) -> bool:
+        """Tell whether *commands* would flush a stored Valkey, as versions before 10 do."""
+        if self.coding.spares_valkeys or not self.is_built_in:
+            return False
+        cleared = {database for command in commands for database in self.cleared_by(command)}
+        return before.has_valkey(cleared, self.time)
+
     def cleared_by(self, command: Command) -> Sequence[int]:
         """Return the databases whose keys *command* changes without naming them."""
         declared = self.commands.get(command[0])

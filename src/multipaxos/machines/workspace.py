@@ -20,6 +20,7 @@ from multipaxos.machines.keyspace.databases import TAGS, entries_of, stored_name
 from multipaxos.machines.keyspace.entries import Entries, Entry, Expiry, Span, text_at
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.quota import SizedState
+from multipaxos.machines.keyspace.valkeys import NOT_SPARED_YET
 from multipaxos.machines.keyspace.work import HELD_BYTES_MAX
 from multipaxos.machines.pipelines import (
     knows_effects,
@@ -93,6 +94,8 @@ class Workspace(Keyspace):
     def apply(self, command: Command) -> Result:
         """Run *command*, and return its result."""
         machine, spent = self.machine, self.spent
+        if not self.coding.spares_valkeys and machine.erases_valkey(self.before, [command]):
+            return Failure(f"ERR {NOT_SPARED_YET}")
         if self._is_newest:
             self.held = 0
             result = machine.result_in(self, command)

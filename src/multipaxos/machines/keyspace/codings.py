@@ -41,6 +41,8 @@ class Coding(NamedTuple):
     """The default limit on the size of a value that a command builds, in bytes."""
     has_allowances: bool = False
     """Whether it has the small limits of :mod:`.allowances`, in place of one bound on work."""
+    spares_valkeys: bool = True
+    """Whether FLUSHDB and FLUSHALL keep the keys of ``multipaxos valkey``."""
     runs_series: bool = True
     """Whether consecutive writes to one key may change it once: see ``Declaration.series``."""
     takes_large_requests: bool = True
@@ -97,7 +99,10 @@ class Coding(NamedTuple):
 TODAY = Coding()
 """The coding of the newest version."""
 
-ALLOWANCES = TODAY._replace(has_allowances=True, runs_series=False)
+FLUSHES_VALKEYS = TODAY._replace(spares_valkeys=False)
+"""The coding of version 9."""
+
+ALLOWANCES = FLUSHES_VALKEYS._replace(has_allowances=True, runs_series=False)
 """The coding of version 8."""
 
 SMALL_REQUESTS = ALLOWANCES._replace(

@@ -43,7 +43,7 @@ class Flushed(NamedTuple):
     """The numbers of the databases that were cleared."""
     names: tuple[str, ...]
     """
-    The keys that may have been written, and the keys that have survived the flush.
+    The keys that may have been written, and the locks that have survived the flush.
 
     Each key has the prefix that identifies its database: see :func:`stored_name`.
     """

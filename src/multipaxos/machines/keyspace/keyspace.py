@@ -44,6 +44,7 @@ from multipaxos.machines.keyspace.pages import (
 )
 from multipaxos.machines.keyspace.quota import (
     ROUTINE_CHARACTERS,
+    Notable,
     SizedState,
     growth_of,
     is_notable,
@@ -52,7 +53,14 @@ from multipaxos.machines.keyspace.quota import (
 from multipaxos.machines.keyspace.revocation import survivors
 from multipaxos.machines.keyspace.search import KeySearch
 from multipaxos.machines.keyspace.selection import Selection
-from multipaxos.machines.keyspace.work import ESCAPE_WORK, FOUND_WORK, KEY_WORK, work_to_copy
+from multipaxos.machines.keyspace.valkeys import PREFIX, Valkeys
+from multipaxos.machines.keyspace.work import (
+    ESCAPE_WORK,
+    FOUND_WORK,
+    KEY_WORK,
+    PAGE_WORK,
+    work_to_copy,
+)
 from multipaxos.machines.state_machine import FailedError, State
 from multipaxos.machines.texts.escapes import has_escapes
 from multipaxos.machines.texts.sizes import ESCAPE_BYTES_MAX
@@ -385,17 +393,19 @@ class Keyspace(PageStore, KeySearch, Selection):
         Delete all keys of the selected database, except those that the function *spared* returns.
 
         By default, the locks that are held through our client library are kept. Each is marked to
-        show that its holder has lost it.
+        show that its holder has lost it. From version 10 on, each stored Valkey is kept too.
         """
         entries = self._all()
         notable = notable_in(entries) if self.notable is None else self.notable
         left: dict[str, Entry] = {}
-        for key, entry in spared(self.time, entries, notable, self.coding):
+        for key, entry in spared(self.time, entries, notable.keys, self.coding):
             self.spend(0 if key in left else KEY_WORK + FOUND_WORK + len(text_at(0, entry) or ""))
             left[key] = entry
-        self.growth = self._growth_if_emptied()
-        self.notable, self.new_era = Map() if self._sized else None, object()
-        self._entries = self._changed = Map[str, Any]().mutate()
+        valkeys = self._with_heads(notable.valkeys) if self.coding.spares_valkeys else Valkeys()
+        self.growth = self._growth_if_emptied() + sum(valkeys.sizes.values())
+        kept = Map({key: None for key in notable.keys if key in valkeys.entries})
+        self.notable, self.new_era = Notable(kept, valkeys) if self._sized else None, object()
+        self._entries = self._changed = valkeys.entries.mutate()
         if others_in(entries):
             self._entries[OTHERS] = entries[OTHERS]
         for key, entry in left.items():
@@ -404,6 +414,15 @@ class Keyspace(PageStore, KeySearch, Selection):
                 # collection are in separate entries, which have just been deleted.
                 self.touch(key)
                 self._store(key, entry)
+
+    def _with_heads(self, valkeys: Valkeys) -> Valkeys:
+        """Return *valkeys* without an application's keys that only look like those of a Valkey."""
+        self.spend(PAGE_WORK * len(valkeys.sizes))
+        names = valkeys.names(self.time)
+        if len(names) == len(valkeys.sizes):
+            return valkeys
+        self.spend((KEY_WORK + FOUND_WORK) * len(valkeys.entries))
+        return valkeys.only(names)
 
     def undo(self) -> None:
         """Take back the writes in the journal."""
@@ -452,8 +471,10 @@ class Keyspace(PageStore, KeySearch, Selection):
             if old is not None or type(entry) is not str:
                 self.new_era = object()
             notable = self.notable
-            if notable is not None and is_notable(key, entry) != (key in notable):
-                self.notable = notable.delete(key) if key in notable else notable.set(key, None)
+            if notable is not None and is_notable(key, entry) != (key in notable.keys):
+                self.notable = notable.after(key, entry)
+        if PREFIX in key and self.notable is not None:
+            self.notable = self.notable.after(key, entry)
         self._put(key, old, entry, growth)
 
     def _is_count(self, old: tuple[Any, ...], new: tuple[Any, ...]) -> bool:

@@ -9,7 +9,8 @@ A collection is stored as a tree, whose nodes are called *pages*. A *notable* ke
 that must be found without visiting all keys, such as a held lock: see :func:`is_notable`.
 """
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import starmap
 from typing import NamedTuple
@@ -19,6 +20,7 @@ from immutables import Map
 from multipaxos.machines.keyspace.databases import only, others_in
 from multipaxos.machines.keyspace.entries import Entries, Entry, is_held, text_at
 from multipaxos.machines.keyspace.pages import is_page, size_of_page
+from multipaxos.machines.keyspace.valkeys import PREFIX, Valkeys, owner_of
 from multipaxos.machines.keyspace.work import end_if_abandoned
 from multipaxos.machines.state_machine import Failure, State
 from multipaxos.machines.texts import PACKED
@@ -39,19 +41,34 @@ When a short value is overwritten, the server does not track how much memory is 
 _OVER_QUOTA = "OOM the state would exceed its quota"
 
 
+class Notable(NamedTuple):
+    """What FLUSHDB or an upgrade must find in a database without visiting all its keys."""
+
+    keys: Entries = Map()
+    """The keys for which :func:`is_notable` holds. The Map is used as a set."""
+    valkeys: Valkeys = Valkeys()
+
+    def after(self, key: str, entry: Entry) -> "Notable":
+        """Return the index once *key* has this *entry*."""
+        keys, valkeys = self
+        if is_notable(key, entry) != (key in keys):
+            keys = keys.delete(key) if key in keys else keys.set(key, None)
+        old, name = valkeys.entries.get(key), owner_of(key, entry)
+        new = entry if name else None
+        if name := name or owner_of(key, old):
+            valkeys = valkeys.changed(name, key, new, growth_of(key, old, new))
+        return Notable(keys, valkeys)
+
+
 class Share(NamedTuple):
     """Facts about one of the databases 1 to 15: its size, and an index of a few special keys."""
 
     bytes: int
     """The size of the database."""
-    notable: Entries
-    """
-    An index of the database's keys that FLUSHDB or an upgrade must find quickly, such as held
-    locks: see :func:`is_notable`. The Map is used as a set.
-    """
+    notable: Notable
 
 
-NO_SHARE = Share(0, Map())
+NO_SHARE = Share(0, Notable())
 
 
 @dataclass(slots=True)
@@ -65,11 +82,8 @@ class SizedState:
     state: State
     bytes: int
     """The size of the state with all its databases, as it counts against the quota."""
-    notable: Entries
-    """
-    An index of the few keys in database 0 that FLUSHDB or an upgrade must find quickly, such as
-    held locks: see :func:`is_notable`. The Map is used as a set.
-    """
+    notable: Notable
+    """The index of database 0."""
     era: object = field(compare=False)
     """
     A marker that stays the same object as long as all writes are routine.
@@ -87,10 +101,18 @@ class SizedState:
     others: Mapping[int, Share] = field(default_factory=dict)
     """The size and the index of special keys of each non-empty database except 0, by number."""
 
+    def notable_of(self, database: int) -> Notable:
+        """Return the index of *database*."""
+        return self.others.get(database, NO_SHARE).notable if database else self.notable
+
+    def has_valkey(self, databases: Iterable[int], time: int) -> bool:
+        """Tell whether one of these *databases* stores a Valkey."""
+        return any(self.notable_of(database).valkeys.names(time) for database in databases)
+
 
 def sized_state_of(state: State) -> SizedState:
     """Measure *state* from scratch, which takes long if it is large."""
-    notable = notable_in(state) if isinstance(state, Map) else Map()
+    notable = notable_in(state) if isinstance(state, Map) else Notable()
     others = {int(at): Share(size_of(one), notable_in(one)) for at, one in others_in(state).items()}
     size = size_of(only(state, 0) if others else state) + sum(one.bytes for one in others.values())
     return SizedState(state, size, notable, object(), others=others)
@@ -137,9 +159,16 @@ def is_notable(key: str, entry: Entry) -> bool:
     return is_held(entry)
 
 
-def notable_in(entries: Entries) -> Entries:
-    """Return a Map whose keys are those keys of *entries* for which :func:`is_notable` holds."""
-    return Map({key: None for key, entry in entries.items() if is_notable(key, entry)})
+def notable_in(entries: Entries) -> Notable:
+    """Build the index of a database from scratch."""
+    keys, stored, sizes = dict[str, None](), dict[str, Entry](), Counter[str]()
+    for key, entry in entries.items():
+        if is_notable(key, entry):
+            keys[key] = None
+        if key.startswith(PREFIX) and (name := owner_of(key, entry)):
+            stored[key] = entry
+            sizes[name] += _size_of_entry(key, entry)
+    return Notable(Map(keys), Valkeys(Map(stored), Map(sizes)))
 
 
 def growth_of(key: str, old: Entry, new: Entry) -> int:

@@ -17,7 +17,7 @@ from multipaxos.machines.keyspace.databases import (
 )
 from multipaxos.machines.keyspace.draft import Draft
 from multipaxos.machines.keyspace.entries import Entries
-from multipaxos.machines.keyspace.quota import NO_SHARE, Share, SizedState, size_of
+from multipaxos.machines.keyspace.quota import NO_SHARE, Notable, Share, SizedState, size_of
 
 _Parked: TypeAlias = tuple[Entries, Any, Any, Any, int]
 """
@@ -35,7 +35,7 @@ class Selection(Draft):
     """The number of the selected database. Between two commands, it is 0."""
     _elsewhere = 0
     """By how many bytes the other databases have grown. ``growth`` includes this amount."""
-    notable: Entries | None
+    notable: Notable | None
     """
     An index of the selected database's keys that must be found quickly, such as the held locks
     that FLUSHDB keeps. None if no such index is available.
@@ -57,7 +57,7 @@ class Selection(Draft):
             parked[last] = self._before, self._entries, self._changed, self.notable, growth
             if database not in parked:
                 entries = entries_of(parked[0][0], database)
-                notable = self._sized and self._sized.others.get(database, NO_SHARE).notable
+                notable = self._sized and self._sized.notable_of(database)
                 parked[database] = entries, entries, None, notable, 0
             self._before, self._entries, self._changed, self.notable, growth = parked[database]
             self.database, self._elsewhere = database, self.growth - growth

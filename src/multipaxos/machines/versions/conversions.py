@@ -162,7 +162,7 @@ def converted(entries: Entries, *, old: int, new: int) -> Entries:
 def needs_no_conversion(machine: StateMachine, sized: SizedState) -> bool:
     """Tell whether *machine* can be upgraded without converting its state, which is in *sized*."""
     is_packing = machine.is_built_in and machine.version >= FOURTH_VERSION
-    return is_packing and not any(map(_is_escaped, sized.notable))
+    return is_packing and not any(map(_is_escaped, sized.notable.keys))
 
 
 def cost_of_packing(entries: Entries) -> tuple[float, int]:

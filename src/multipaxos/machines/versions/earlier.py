@@ -36,6 +36,7 @@ from multipaxos.machines.keyspace.codings import (
     BY_CHARACTER,
     BY_UNICODE,
     ESCAPED,
+    FLUSHES_VALKEYS,
     FREE_COPIES,
     STRINGS_ONLY,
     TODAY,
@@ -108,6 +109,10 @@ _IN_EIGHTH = f"""{_IN_SEVENTH} PRESENT GETBIT SETBIT BITCOUNT BITPOS BITOP PFADD
     GEORADIUSBYMEMBER_RO OBJECT"""
 
 # To begin a new version, add a call of _before() here for the version that was the newest so far.
+
+# ---------------------------------------------------------------------------------------- version 9
+
+NINTH = _before(_IN_EIGHTH, FLUSHES_VALKEYS)
 
 # ---------------------------------------------------------------------------------------- version 8
 

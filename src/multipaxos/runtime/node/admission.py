@@ -43,8 +43,10 @@ from multipaxos.machines.pieces import characters_in
 from multipaxos.machines.pipelines import NAMES, knows_transactions
 from multipaxos.machines.requests import needs_link
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.versions.earlier import NEWEST_VERSION
 from multipaxos.runtime.node.estimates import FREE, Estimate, dry_run, estimate_of
 from multipaxos.runtime.node.long_reads import MAY_BE_LOCAL, LongReads
+from multipaxos.runtime.node.older_chains import ERASES_VALKEY, erases_valkey
 from multipaxos.runtime.node.reserve import with_reserve
 from multipaxos.runtime.node.turns import Turns
 from multipaxos.system.memory import Headroom, memory_bytes
@@ -138,6 +140,9 @@ class Admission:
             self._read_here(request_id, command, is_quick=False)
             return
         is_read = self._replica.machine.is_read(command)
+        if self._replica.machine.version < NEWEST_VERSION and erases_valkey(self._replica, command):
+            self._on_outcome(request_id, TOO_COSTLY_TOGETHER if is_divisible else ERASES_VALKEY)
+            return
         is_near_limit = not is_read and self._is_near_limit()
         estimate = estimate_of(self._replica, command, self._stopwatch, is_near_limit=is_near_limit)
         if estimate is FREE and not self._costly:

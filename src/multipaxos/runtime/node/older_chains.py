@@ -3,8 +3,11 @@
 from multipaxos.chain.links import Refused, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.request_queue import Request
-from multipaxos.machines.keyspace.databases import TAG
-from multipaxos.machines.pipelines import knows_fingerprints
+from multipaxos.machines.execution import inner
+from multipaxos.machines.keyed import KeyedMachine
+from multipaxos.machines.keyspace.databases import FLUSHALL, TAG
+from multipaxos.machines.keyspace.valkeys import NOT_SPARED_YET
+from multipaxos.machines.pipelines import SCRIPT, commands_of, knows_fingerprints
 from multipaxos.machines.state_machine import FOURTH_VERSION, Command
 from multipaxos.machines.texts import as_text
 from multipaxos.machines.versions.conversions import asked_of
@@ -16,6 +19,19 @@ from multipaxos.machines.versions.earlier import (
 )
 
 NO_BOUNDS_YET = busy("APPEND takes a size limit only after all servers have been upgraded")
+ERASES_VALKEY = Refused(reason=NOT_SPARED_YET)
+
+
+def erases_valkey(replica: BaseReplicatedValue, request: Command) -> bool:
+    """Tell whether *request* has a flush that would not spare a stored Valkey yet."""
+    machine = inner(replica.machine)
+    return (
+        ("FLUSHDB" in request or FLUSHALL in request)
+        and isinstance(machine, KeyedMachine)
+        and request[0] != SCRIPT
+        and replica.machine.refusal(request) is None
+        and machine.erases_valkey(replica.snapshot.tally(), commands_of(request))
+    )
 
 
 def in_known_form(

@@ -1,0 +1,63 @@
+"""
+The keys in which ``multipaxos valkey`` stores its data. FLUSHDB and FLUSHALL spare them.
+
+One Valkey can have a million keys. So they are kept in a second Map too, which a flush takes as the
+new database in one step. docs/reference/valkey-format.md describes the keys.
+"""
+
+import re
+from typing import NamedTuple
+
+from immutables import Map
+
+from multipaxos.machines.keyspace.entries import Entries, Entry, text_at
+from multipaxos.machines.keyspace.pages import HEAD
+from multipaxos.machines.texts import bytes_of
+
+PREFIX = "valkey/"
+NOT_SPARED_YET = (
+    "this flush would erase a Valkey, under valkey/, until the cluster's upgrade is finished: "
+    "upgrade all servers, then run 'multipaxos upgrade finish'"
+)
+
+_KEY = re.compile(r"valkey/([A-Za-z0-9_-]{1,32})/(head|spare|log/[0-9]+|snapshot/[0-9]+)")
+_VALID_HEAD = re.compile(rb'\{"format":[0-9]+,"term":"[0-9a-f]{16}","writes":[0-9]+,')
+_HEAD_CHARACTERS_MAX = 4096
+
+
+def owner_of(key: str, entry: Entry) -> str | None:
+    """Return the name of the Valkey to which this entry would belong, if that has a valid head."""
+    text = entry[0] if type(entry) is tuple and entry else entry
+    found = type(text) is str and not text.startswith(HEAD) and _KEY.fullmatch(key)
+    return found[1] if found else None
+
+
+class Valkeys(NamedTuple):
+    """The strings of one database whose keys look like those of a Valkey."""
+
+    entries: Entries = Map()
+    sizes: Map[str, int] = Map()
+    """What the entries of each name count towards the quota."""
+
+    def changed(self, name: str, key: str, entry: Entry, growth: int) -> "Valkeys":
+        """Return the index in which *key* has this *entry*, or with None is missing."""
+        size = self.sizes.get(name, 0) + growth
+        return Valkeys(
+            self.entries.delete(key) if entry is None else self.entries.set(key, entry),
+            self.sizes.set(name, size) if size else self.sizes.delete(name),
+        )
+
+    def names(self, time: int) -> set[str]:
+        """Return the names that have a valid head at *time*."""
+        return {name for name in self.sizes if self._has_head(name, time)}
+
+    def only(self, names: set[str]) -> "Valkeys":
+        """Return the index of just these *names*. This visits all entries."""
+        return Valkeys(
+            Map({key: one for key, one in self.entries.items() if owner_of(key, one) in names}),
+            Map({name: self.sizes[name] for name in names}),
+        )
+
+    def _has_head(self, name: str, time: int) -> bool:
+        text = text_at(time, self.entries.get(f"{PREFIX}{name}/head")) or ""
+        return len(text) <= _HEAD_CHARACTERS_MAX and bool(_VALID_HEAD.match(bytes_of(text)))
