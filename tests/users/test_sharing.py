@@ -235,3 +235,36 @@ def test_any_order_of_files_and_faults_ends_with_the_newest_everywhere(
 
     used = {places[server.logins.digest or ""] for server in hosts.servers.values()}
     assert used == {max(shared, *given.values())}
+
+
+@pytest.mark.parametrize("stamp", ["", NEW.partition("\n")[0] + "\n"])
+@pytest.mark.parametrize("granted_at", ["A", "ABC"])
+@pytest.mark.parametrize("is_stopped", [False, True])
+def test_a_right_that_was_granted_by_hand_can_be_revoked_by_hand(
+    tmp_path: Path, stamp: str, granted_at: str, is_stopped: bool
+) -> None:
+    """The file is then as it was before. Hosts that still have the grant do not bring it back."""
+    hosts = Hosts(tmp_path, {"ABC": stamp + by_hand()})
+    hosts.change(granted_at, stamp + by_hand("guest"), modified_at=NOW + 10**7)
+    hosts.run(10)
+    assert hosts.admitting("guest") == "ABC"
+
+    hosts.stop("A" * is_stopped)
+    hosts.put("A", stamp + by_hand(), modified_at=NOW + 10**8)
+    hosts.start("A" * is_stopped)
+    hosts.run(10)
+    hosts.stop("B")
+    hosts.start("B")
+    hosts.run(10)
+
+    assert hosts.admitting("guest") == ""
+
+
+def test_an_old_file_does_not_undo_a_revocation_by_hand(tmp_path: Path) -> None:
+    """Only an edit that takes rights away may lead back to an earlier file."""
+    hosts = Hosts(tmp_path, {"ABC": OLD})
+    hosts.change("ABC", OLD.partition("\n")[0] + "\n" + by_hand())
+
+    hosts.change("ABC", OLD, modified_at=2 * NOW)
+
+    assert hosts.admitting("leaver") == ""

@@ -13,8 +13,9 @@ of this file that had no valid stamp, and so no number by which they could lose.
 
 import re
 from dataclasses import dataclass, replace
+from functools import lru_cache
 
-from multipaxos.configuration.users import digest_of, parse_users, written
+from multipaxos.configuration.users import User, digest_of, parse_users, written
 from multipaxos.machines.charter import UsersFile
 
 REPLACED_IN_STAMP_MAX = 8
@@ -32,6 +33,8 @@ class Edition:
 
     file: UsersFile
     is_stamped: bool
+    written_at: int = 0
+    """When these users were written into the file; 0 once the servers have shared them."""
 
     def is_newer_than(self, shared: UsersFile | None) -> bool:
         """
@@ -40,6 +43,9 @@ class Edition:
         Of two stamped files with one number, that with the greater digest wins. A file without a
         valid stamp wins if it is an edit of the shared file. Otherwise it wins if it was changed
         later, unless the shared file has replaced it already.
+
+        An edit that undoes an earlier one looks like an old file that was put back. It wins if it
+        is recent, no command has changed the shared file since, and it only takes rights away.
         """
         own = self.file
         if shared is None:
@@ -47,9 +53,17 @@ class Edition:
         if own.digest == shared.digest:
             return own.number > shared.number
         is_replaced = own.digest in shared.replaced
+        is_recent = self.written_at > shared.changed_at
+        if is_replaced and is_recent and own.number >= shared.number and _is_narrower(own, shared):
+            return True
         if not self.is_stamped:
             is_edit_of_shared = shared.digest in own.replaced and own.number >= shared.number
-            return is_edit_of_shared or (own.changed_at > shared.changed_at and not is_replaced)
+            is_later = own.changed_at > shared.changed_at
+            return (
+                (is_edit_of_shared and is_recent)
+                if is_replaced
+                else (is_edit_of_shared or is_later)
+            )
         if own.number == shared.number:
             return own.digest > shared.digest and not is_replaced
         return own.number > shared.number
@@ -59,6 +73,8 @@ class Edition:
         own = self.file
         if shared is None:
             return own
+        if own.digest in shared.replaced:
+            own = replace(own, changed_at=max(own.changed_at, self.written_at))
         earlier = dict.fromkeys((*shared.replaced, *own.replaced, shared.digest))
         earlier.pop(own.digest, None)
         replaced = tuple(earlier)[-REPLACED_IN_CHAIN_MAX:]
@@ -79,7 +95,25 @@ def edition_of(text: str, modified_at: int = 0) -> Edition:
         replaced=tuple(each for each in replaced if each != digest),
         text=written(users),
     )
-    return Edition(file, is_stamped)
+    return Edition(file, is_stamped, modified_at)
+
+
+@lru_cache(maxsize=4)  # A server asks this at every poll of a file that it ignores.
+def _is_narrower(file: UsersFile, other: UsersFile) -> bool:
+    """Tell whether *file* allows nothing that the *other* does not."""
+    users, others = parse_users(file.text), parse_users(other.text)
+    return all(name in others and _has_no_more(user, others[name]) for name, user in users.items())
+
+
+def _has_no_more(user: User, other: User) -> bool:
+    return (
+        user.admin <= other.admin
+        and {*user.passwords} <= {*other.passwords}
+        and {*user.certificates} <= {*other.certificates}
+        and {*user.databases} <= {*other.databases}
+        and all(prefix.startswith(other.write) for prefix in user.write)
+        and all(prefix.startswith((*other.read, *other.write)) for prefix in user.read)
+    )
 
 
 def stamped(text: str, *, before: str, now_milliseconds: int) -> str:

@@ -7,6 +7,7 @@ it. So all servers end up with the newest file that any of them has.
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from typing_extensions import override
@@ -92,9 +93,10 @@ class UsersWatch(FileWatch[Logins]):
             if self._own and self._shared and own.file.digest != self.own_digest:
                 # It has changed just now, whatever the clock of its host says.
                 own = edition_of(text, max(modified_at, self._shared.changed_at + 1))
-            elif self._own and not own.is_stamped:
+            elif self._own:
                 # A new comment does not make old users newer.
                 own = edition_of(text, self._own.file.changed_at)
+                own = replace(own, written_at=self._own.written_at)
             self._own, self._text = own, text
             self._withdraw()
             self._take_newest(own)
@@ -109,6 +111,8 @@ class UsersWatch(FileWatch[Logins]):
         own, charter = self._own, self._replica.snapshot.charter
         if own is None or charter is None:
             return
+        if charter.users is not None and charter.users.digest == own.file.digest:
+            own = self._own = replace(own, written_at=0)
         self._take_newest(own)
         if not own.is_newer_than(charter.users):
             self._withdraw()
