@@ -2,6 +2,7 @@
 # ruff: noqa: F811 - fixtures
 
 import re
+import shutil
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from tests.cli.test_setup import THREE, files, in_a_folder, run, shake_hands  # 
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.password_hash import matches
 from multipaxos.configuration.users import read_users
+from multipaxos.valkey.settings import read_settings
 
 HOSTS = "--valkey V=10.0.0.1,v.example.org --valkey W=10.0.0.2 --forwarder F=10.0.0.7"
 
@@ -31,6 +33,7 @@ def test_valkey_gets_a_login_for_its_own_keys_only() -> None:
     assert load_config(Path("main/F/cluster.toml")).client_user == "app"
     assert not [name for name in before if re.match(r"main/F/(valkey|server)\.", name)]
     assert b"--forward-only" in before["main/F/multipaxos-valkey.service"]
+    assert b"--lease-reads" in before["main/V/multipaxos-valkey.service"]
     shake_hands("V", "v.example.org")
     run(f"setup main {HOSTS}")
     assert files() == before
@@ -74,3 +77,57 @@ def test_only_new_settings_restart_valkey(host: Path) -> None:
     Path("main/valkey.conf").write_text("maxmemory 1gb\n")
 
     assert "stops the valkey" in script(host, folder="main/V")[1]
+
+
+@pytest.mark.parametrize("words, order", [("V W", "Wv"), ("V", "v"), ("V --force", "V")])
+def test_last_serving_keeper_is_not_stopped(words: str, order: str) -> None:
+    """The keeper that is down comes first. While it stays down, the other needs --force."""
+    run(f"setup main {THREE} {HOSTS}")
+
+    assert play(words, lambda _: statuses("ABC", "ABC"), {"?w": 5})[0] == order
+
+
+def test_hosts_get_the_files_that_the_settings_name() -> None:
+    """An error on a host still names the operator's own file and line."""
+    run(f"setup main {THREE} {HOSTS}")
+    Path("main/conf.d").mkdir()
+    Path("main/conf.d/my own.conf").write_text("\nmaxmemory 1gb\naclfile users.acl\n")
+    Path("main/users.acl").write_text("user ann on >it's\"\n")
+    Path("main/valkey.conf").write_text("dir /var/lib/valkey\ninclude conf.d/*.conf\n")
+
+    run("setup main")
+
+    assert read_settings(Path("main/V/valkey.conf")).passed == [
+        ("conf.d/my own.conf, line 2", "maxmemory", ("1gb",)),
+        ("users.acl, line 1", "user", ("ann", "on", ">it's\"")),
+    ]
+
+
+def test_removing_a_keeper_says_how_to_retire_it() -> None:
+    """It would otherwise go on, and could become the primary."""
+    run(f"setup main {THREE} {HOSTS}")
+
+    assert (
+        "root@10.0.0.2 'systemctl disable --now multipaxos-valkey"
+        in run("setup main --remove W").output
+    )
+
+
+@pytest.mark.parametrize("name", ["V", "F", "P"])
+@pytest.mark.parametrize("first", [["--origin=9c"], []], ids=["known", "installed by 0.8.0"])
+def test_host_stays_with_its_cluster(host: Path, name: str, first: list[str]) -> None:
+    """A copy that was itself restored has a successor's record too, but another origin."""
+    run(f"setup main {HOSTS} --proxy P=10.0.0.8")
+    shutil.copytree(host / "opt/multipaxos-proxy", host / "opt/multipaxos-valkey")
+    (host / "status").write_text("Serving.")
+    script(host, *first, folder=f"main/{name}")
+    run(f"setup {shutil.copytree('main', 'drill')} D=10.0.0.4 --remove A --remove B --remove C")
+    Path("drill/cluster.chain").write_text(
+        '{"chain_id": "copy-1.3", "succeeds": "copy-1.2", "link": 5}'
+    )
+    run("setup drill")
+
+    for options in (["--origin=copy-1"], ["--origin=unknown"], []):
+        assert "nothing was changed" in script(host, *options, folder=f"drill/{name}")[1]
+
+    assert script(host, "--origin=copy-1", "--force", folder=f"drill/{name}")[0] == 0

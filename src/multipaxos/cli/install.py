@@ -7,6 +7,7 @@ from pathlib import Path
 
 import click
 
+from multipaxos.chain.succession import origin_of
 from multipaxos.cli import install_checks as checks
 from multipaxos.cli.alarms import names
 from multipaxos.cli.connections import login_options
@@ -44,8 +45,8 @@ STEADY_SECONDS = 6.0
 @click.option(
     "--force",
     is_flag=True,
-    help="Restart a server that the others need, replace a host's CA or all its keys, and install "
-    "from an older copy of DIR.",
+    help="Restart a server or keeper that the others need, replace a host's CA, keys or cluster, "
+    "and install from an older copy of DIR.",
 )
 @login_options
 def install(
@@ -128,19 +129,43 @@ class Installation:
     def update_proxies(self, proxies: Sequence[str]) -> None:
         """Tell the clients' folder and the *proxies* of the newest chain, and update these."""
         set_up = self.hosts.set_up
-        for successor in filter(None, map(successor_in, answered(self.hosts.statuses()).values())):
+        statuses = answered(self.hosts.statuses()).values()
+        for successor in filter(None, map(successor_in, statuses)):
             set_up.follow(successor)
         set_up.save()
+        origins = {origin_of(status["chain"]) for status in statuses if status.get("chain")}
+        origin = "several" if len(origins) > 1 else "".join(origins) or "unknown"
+        self.hosts = replace(self.hosts, options=(*self.hosts.options, f"--origin={origin}"))
         # A proxy gets a new program only when the servers have shown that it works.
         are_servers_done = not any(self.codes.get(uid) for uid in set_up.config.servers)
-        for name in proxies:
-            # A Valkey restarts only while the others can take over.
-            is_needed = name in set_up.valkeys and any(map(self.codes.get, set_up.valkeys))
+        # The keepers that are down come first, so that they can take over from the others.
+        for name in sorted(
+            proxies, key=lambda name: name not in set_up.valkeys or self._serves(name)
+        ):
+            is_needed = name in set_up.valkeys and self._is_needed(name)
             may_restart = self.force or (are_servers_done and not is_needed)
             self._update(name, *() if may_restart else ("--keep-running",))
             if self.codes[name] == EXIT_NEEDS_RESTART:
-                what = "the other Valkeys to serve" if is_needed else "the servers to restart"
+                what = (
+                    "the other keepers to serve, or for --force"
+                    if is_needed
+                    else "the servers to restart"
+                )
                 click.echo(f"{name}: has its files, but waits for {what}.", err=True)
+
+    def _is_needed(self, keeper: str) -> bool:
+        """Tell whether *keeper* serves, while the others are down or one has just failed."""
+        others = [name for name in self.hosts.set_up.valkeys if name != keeper]
+        has_failed = any(self.codes.get(name, 0) not in (0, EXIT_OF_SSH) for name in others)
+        return (
+            bool(others)
+            and self._serves(keeper)
+            and (has_failed or not any(map(self._serves, others)))
+        )
+
+    def _serves(self, name: str) -> bool:
+        is_reached = self.codes.get(name) != EXIT_OF_SSH
+        return is_reached and self.hosts.update(name, "--check", "--serves") == 0
 
     def _update(self, name: str, *options: str) -> None:
         if self.codes.get(name) != EXIT_OF_SSH:

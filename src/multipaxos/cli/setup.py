@@ -26,7 +26,17 @@ from multipaxos.cli.parameters import (
 )
 from multipaxos.cli.setup_config import Servers
 from multipaxos.cli.setup_folder import SetUp, read_file
-from multipaxos.cli.setup_proxies import LISTEN, METRICS_PORT, ROLES, VALKEY, Proxies, ProxyHost
+from multipaxos.cli.setup_proxies import (
+    CONFIRMED,
+    LEASE,
+    LISTEN,
+    METRICS_PORT,
+    PROXY,
+    ROLES,
+    VALKEY,
+    Proxies,
+    ProxyHost,
+)
 from multipaxos.cli.statuses import answered, ask_all
 from multipaxos.cli.targets import Targets
 from multipaxos.configuration.address import PORT_MAX, Address, ConfigError, parse_address
@@ -106,6 +116,7 @@ def setup(
     if set_up.is_for_kubernetes:
         refuse_options(["wheel", *ROLES, *PORTS], "{option} is for hosts, not for Kubernetes.")
     serving = _serving_among(remove, set_up)
+    retired = [_how_to_retire(uid, set_up.proxies[uid]) for uid in remove if uid in set_up.proxies]
     for uid in remove:
         set_up.remove(uid)
     for role in filter(options.get, ROLES):
@@ -118,9 +129,20 @@ def setup(
         if renew or {*given} - {*had}:
             set_up.certify(uid, [*needed, *had, *given])
     click.echo(_instructions(set_up, known, set_up.save()))
+    for advice in retired:
+        click.echo(advice)
     if serving:
         click.echo(STILL_SERVING.format(who=phrase(serving)), err=True)
     _warn_of_risks(set_up)
+
+
+def _how_to_retire(name: str, host: ProxyHost) -> str:
+    unit = "multipaxos-proxy" if host.role == PROXY else "multipaxos-valkey"
+    what = "keeps running, and can become the primary" if host.role == VALKEY else "keeps running"
+    return (
+        f"{name} {what}. Unless this is the folder of a drill, retire it:\n"
+        f"  ssh root@{host.host} 'systemctl disable --now {unit} && rm -r /etc/{unit}'"
+    )
 
 
 def _warn_of_risks(set_up: SetUp) -> None:
@@ -212,6 +234,9 @@ def _with_hosts(
 def _with_proxies(known: Proxies, hosts: Mapping[str, list[str]], role: str) -> Proxies:
     """Return the *known* proxies, and new ones in this *role*."""
     proxies = dict(known)
+    # Keepers that were set up without leases may still run a release that does not respect them.
+    have_leases = all(each.reads == LEASE for each in known.values() if each.role == VALKEY)
+    reads = LEASE if role == VALKEY and have_leases else CONFIRMED
     for name, (host, *_) in hosts.items():
         if name in known and host != known[name].host:
             raise BadInputError(f"{name} is at {known[name].host}: give {host} another name.")
@@ -222,7 +247,7 @@ def _with_proxies(known: Proxies, hosts: Mapping[str, list[str]], role: str) -> 
         metrics = Address(host=host if _is_numeric(host) else "0.0.0.0", port=METRICS_PORT)  # noqa: S104
         listen = str(replace(metrics, port=REDIS_PORT)) if role == VALKEY else LISTEN
         proxies.setdefault(
-            name, ProxyHost(host=host, listen=listen, metrics=str(metrics), role=role)
+            name, ProxyHost(host=host, listen=listen, metrics=str(metrics), role=role, reads=reads)
         )
     return proxies
 

@@ -298,7 +298,7 @@ class SetUp:
                 own = plan.proxy_files(name, proxy, self._for_proxy(shared), wheel)
             else:
                 own = setup_valkey.host_files(
-                    name, proxy, self._for_proxy(shared), self._read, wheel
+                    name, proxy, self._for_proxy(shared), self._read_for_keeper, wheel
                 )
             files |= {f"{name}/{each}": contents for each, contents in (own | program).items()}
         for uid in self.hosts:
@@ -310,6 +310,10 @@ class SetUp:
         revisions = self._revised(files)
         folders = ("", *(f"{name}/" for name in (*self.hosts, *self.proxies)))
         return files | {folder + plan.REVISIONS: revisions for folder in folders}
+
+    def _read_for_keeper(self, name: str) -> bytes:
+        is_edited = name == setup_valkey.SETTINGS and name not in self.pending
+        return (is_edited and setup_valkey.with_named_files(self.folder)) or self._read(name)
 
     def _revised(self, files: plan.Files) -> bytes:
         return revised(self._read(plan.REVISIONS) if self._has(plan.REVISIONS) else b"", files)

@@ -16,6 +16,8 @@ LISTEN = "127.0.0.1:6379"
 METRICS_PORT = 9121
 PROXY, VALKEY, FORWARDER = ROLES = "proxy", "valkey", "forwarder"
 """What a host may run: ``proxy``, ``valkey``, or ``valkey --forward-only``."""
+CONFIRMED, LEASE = "confirmed", "lease"
+DEFAULTS = {"role": PROXY, "reads": CONFIRMED}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,6 +28,8 @@ class ProxyHost:
     listen: str
     metrics: str
     role: str = PROXY
+    reads: str = CONFIRMED
+    """How a keeper answers reads."""
 
 
 Proxies: TypeAlias = Mapping[str, ProxyHost]
@@ -44,8 +48,8 @@ def written(proxies: Proxies) -> str:
     """Return the text of a file with these *proxies*."""
     lines = [HEADING]
     for name, proxy in proxies.items():
-        # Earlier releases know no roles, and can still read a file with only proxies.
-        values = [each for each in asdict(proxy).items() if each != ("role", PROXY)]
+        # Earlier releases refuse the keys that they do not know.
+        values = [each for each in asdict(proxy).items() if each not in DEFAULTS.items()]
         lines += [f"\n[{name}]\n", *(f'{key} = "{one}"\n' for key, one in values)]
     return "".join(lines)
 
@@ -54,9 +58,11 @@ def _proxy_in(value: object, name: str) -> ProxyHost:
     if not is_uid(name):
         raise ConfigError(f"{name!r} is not a name of 1 to 16 letters, digits, '_' or '-'")
     keys = [each.name for each in fields(ProxyHost)]
-    table = {"role": PROXY, **read_table(value, name, keys)}
+    table = {**DEFAULTS, **read_table(value, name, keys)}
     if table["role"] not in ROLES:
         raise ConfigError(f"{name}.role must be one of {', '.join(ROLES)}")
+    if table["reads"] not in (CONFIRMED, LEASE):
+        raise ConfigError(f"{name}.reads must be {CONFIRMED} or {LEASE}")
     for key in keys:
         # The values go into a unit and to ssh as they are.
         if not re.fullmatch(r"[\w/\[:][\w./:\[\]-]*", str(table.get(key, "")), re.ASCII):

@@ -1,16 +1,19 @@
 """The files of the hosts that run ``multipaxos valkey``. ``proxies.toml`` lists those hosts too."""
 
+import os
 import re
 import tomllib
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from multipaxos.cli import setup_plan as plan
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.setup_proxies import FORWARDER, ProxyHost
+from multipaxos.cli.setup_proxies import FORWARDER, LEASE, ProxyHost
 from multipaxos.configuration import users
 from multipaxos.configuration.address import Address, parse_address
 from multipaxos.configuration.password_hash import hash_password, make_password
+from multipaxos.trace import printable
+from multipaxos.valkey.config_file import ORIGIN, Directive, directives_in, matches, users_in
 
 USER = "valkey"
 PASSWORD = "valkey.password"  # noqa: S105 - the name of a file
@@ -61,6 +64,8 @@ def host_files(
             f" --advertise {Address(host=host.host, port=port)} --valkey-config {ETC}/{SETTINGS}"
             f" --certificate {ETC}/server.crt --certificate-key {ETC}/server.key"
         )
+        if host.reads == LEASE and not wheel.startswith("multipaxos-0.8."):
+            options += " --lease-reads"
     script = plan.script(
         NAME=[name],
         ROLE=["valkey"],
@@ -70,6 +75,41 @@ def host_files(
         READ_AT_START=at_start,
     )
     return reloaded | at_start | {"install.sh": script, UNIT: _unit(options).encode()}
+
+
+def with_named_files(folder: Path) -> bytes | None:
+    """
+    Return ``valkey.conf`` with the files in *folder* that it includes, or names as its aclfile.
+
+    A host gets them as one file, which is replaced in one step. Return None if there are none.
+    """
+    folder = folder.absolute()
+    directives = [*_with_includes(folder, folder / SETTINGS, depth=0)]
+    aclfiles = [one for one in directives if one.name == "aclfile"]
+    for path in _files_in(folder, aclfiles[-1]) if aclfiles else ():
+        directives = [one for one in directives if one.name != "aclfile"] + [*users_in(path)]
+    if directives == [*directives_in(folder / SETTINGS, depth=0)]:
+        return None
+    places = (printable(one.place.removeprefix(f"{folder}{os.sep}")) for one in directives)
+    lines = (
+        f"{ORIGIN}{place}\n{one.text()}\n" for place, one in zip(places, directives, strict=True)
+    )
+    return ("".join(lines) or "\n").encode(errors="surrogateescape")
+
+
+def _with_includes(folder: Path, path: Path, *, depth: int) -> Iterator[Directive]:
+    for directive in directives_in(path, depth=depth):
+        included = _files_in(folder, directive) if directive.name == "include" else []
+        for each in included:
+            yield from _with_includes(folder, each, depth=depth + 1)
+        if not included:
+            yield directive
+
+
+def _files_in(folder: Path, directive: Directive) -> list[Path]:
+    """Return the files of the set-up that *directive* names. Any other must be on the hosts."""
+    paths = matches(folder, directive.value.removeprefix(f"{ETC}/"))
+    return [path for path in paths if path.is_relative_to(folder) and path.is_file()]
 
 
 def _unit(options: str) -> str:

@@ -3,9 +3,11 @@
 # Run it as root, on one host at a time. If it is interrupted, run it again.
 #
 #   --check         change nothing; exit with code 4 if the host has files from a newer folder
+#   --serves        with --check: exit with code 5 unless the program serves
+#   --origin=NAME   the cluster whose data the folder's servers have, or "unknown" or "several"
 #   --keep-running  exit with code 3 rather than restart a server or proxy that runs
 #   --may-go-back   install an earlier release, which is known to be able to read the state
-#   --force         do that, and install although the host has another CA or newer files
+#   --force         do that, and install although the host has another CA, newer files or another cluster
 set -eu
 umask 022
 cd "$(dirname "$0")"
@@ -154,13 +156,40 @@ refuse_old_folder() {
 
 servers_in() { sed -n "s/^[[:space:]]*client[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p" "$1"; }
 
-# A drill's copy of the set-up lists the real proxies. Only a restore or a recovery moves them to other servers.
-refuse_other_servers() {
+origin_in() { sed -n 's/.*"chain_id": *"\([^".]*\).*/\1/p' "$1" 2>/dev/null || :; }
+origin=$(echo "$options" | sed -n 's/.* --origin=\([^ ]*\).*/\1/p')
+
+# A drill's copy of the set-up lists the real proxies and keepers, so an address proves nothing. A cluster keeps its
+# origin through every restore and recovery, and a copy gets a new one. The host remembers which origin it serves.
+refuse_other_cluster() {
     [ $role != server ] && [ -e $etc/cluster.toml ] && ! is_given --force || return 0
-    ! servers_in cluster.toml | grep -qxF "$(servers_in $etc/cluster.toml)" || return 0
-    [ -e cluster.chain ] && differs cluster.chain $etc ||
-        fail "this folder has none of the proxy's servers, and no chain that replaces theirs, so nothing was" \
-            "changed. If it is not the folder of a drill, use --force."
+    own=$(cat $etc/origin 2>/dev/null || origin_in $etc/cluster.chain)
+    new=${origin:-$(origin_in cluster.chain)}
+    advice="so nothing was changed. If it is not the folder of a drill, use --force."
+    if ! servers_in cluster.toml | grep -qxF "$(servers_in $etc/cluster.toml)"; then
+        [ -e cluster.chain ] && differs cluster.chain $etc && [ "$new" = "$(origin_in cluster.chain)" ] ||
+            fail "this folder has none of the $role's servers, and no chain that replaces theirs, $advice"
+        case $new in copy-*) own=${own:-unknown} ;; esac  # Release 0.8.0 has noted no origin.
+    fi
+    [ -z "$own" ] || [ "${new:-unknown}" = unknown ] || [ "$new" = "$own" ] ||
+        fail "this folder's servers have another cluster's data ($new) than the $role serves ($own), $advice"
+}
+
+keep_origin() {
+    case $origin in "" | unknown | several) ! is_given --force || rm -f $etc/origin; return ;; esac
+    echo "$origin" >$etc/.origin.new
+    sync $etc/.origin.new
+    mv $etc/.origin.new $etc/origin
+}
+
+# Start a Valkey with the new settings, beside the one that serves. Release 0.8.0 cannot do that.
+refuse_bad_settings() {
+    [ $role = valkey ] && [ -n "$read_at_start" ] || return 0
+    needs_program && python=$beside/bin/python || python=$venv/bin/python
+    $python -m multipaxos valkey --help | grep -q -e --check || return 0
+    settings=$PWD/valkey.conf words=$(sed -n 's/^ExecStart=[^ ]* //p' $unit)
+    said=$(set -f; cd $etc && $python -m multipaxos $words --valkey-config "$settings" --check 2>&1) ||
+        fail "a keeper could not start here, so none was stopped. $(echo "$said" | sed "s|$PWD/||")"
 }
 
 # The revision comes before its files, so that an interrupted run protects them too.
@@ -312,12 +341,13 @@ watch_proxy() {
 
 trap 'delete_copy "$PWD" || :' EXIT
 trap 'exit 1' HUP INT PIPE TERM
+if is_given --serves; then case "$(shown SubState) $(shown StatusText)" in "running Serving"*) exit ;; *) exit 5 ;; esac; fi
 if is_given --check; then refuse_old_folder; exit; fi
 refuse_wrong_host
 exec 9<$units
 flock --wait $turn_seconds_max 9 || fail "another installation is running on this host."
 refuse_old_folder
-refuse_other_servers
+refuse_other_cluster
 refuse_going_back
 [ ! -x $venv/bin/multipaxos ] || refuse_unreadable_files
 refuse_leaving_state
@@ -331,12 +361,14 @@ fi
 id multipaxos >/dev/null 2>&1 || useradd --system --user-group --shell /usr/sbin/nologin multipaxos
 install -d -m 750 -g multipaxos $etc
 keep_revisions
+keep_origin
 name_changed_users
 put $etc 640 $reloaded
 
 if needs_restart; then
     if [ "$before" = running ] && is_given --keep-running; then exit 3; fi
     ! needs_program || prepare_program
+    refuse_bad_settings
     replace_server
 fi
 ! has_halted || fail "the server has halted. Fix the cause in its log, and run: systemctl start $service"
