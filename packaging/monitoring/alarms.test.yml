@@ -330,6 +330,7 @@ tests:
       - {series: 'up{job="multipaxos-valkey", instance="a"}', values: "0x20"}
       - {series: 'multipaxos_valkey_primary{job="multipaxos-valkey", instance="b", name="jobs"}', values: "0x20"}
       - {series: 'multipaxos_valkey_primary{job="multipaxos-valkey", instance="c", name="cache"}', values: "1x10 0 1x10"}
+      - {series: 'multipaxos_valkey_erased{job="multipaxos-valkey", instance="b", name="jobs"}', values: "1x20"}
       - {series: 'multipaxos_valkey_full{job="multipaxos-valkey", instance="c", name="cache"}', values: "0x8 1 0x10"}
     promql_expr_test:
       - expr: ALERTS{alertstate="firing"}
@@ -338,3 +339,4 @@ tests:
           - {labels: 'ALERTS{alertname="MultipaxosValkeyNotReady", alertstate="firing", instance="a", job="multipaxos-valkey", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="MultipaxosValkeyNoPrimary", alertstate="firing", job="multipaxos-valkey", name="jobs", severity="critical"}', value: 1}
           - {labels: 'ALERTS{alertname="MultipaxosValkeyFull", alertstate="firing", instance="c", job="multipaxos-valkey", name="cache", severity="critical"}', value: 1}
+          - {labels: 'ALERTS{alertname="MultipaxosValkeyKeysDeleted", alertstate="firing", instance="b", job="multipaxos-valkey", name="jobs", severity="critical"}', value: 1}

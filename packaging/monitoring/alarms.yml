@@ -245,6 +245,15 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "The Valkey {{ $labels.name }} of {{ $labels.job }} is out of room"
+          summary: "The Valkey {{ $labels.name }} of {{ $labels.job }} is out of room, or cannot store a snapshot"
           description: "Valkey refuses writes for the cluster's quota, or its snapshots keep failing."
           action: "Delete keys, or raise the quota. The primary's log says why a snapshot has failed."
+
+      - alert: MultipaxosValkeyKeysDeleted
+        expr: multipaxos_valkey_erased == 1 or increase(multipaxos_valkey_deletions_total[1h]) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: "Somebody has deleted keys of the Valkey {{ $labels.name }} of {{ $labels.job }}"
+          description: "Keys under valkey/ were deleted from the cluster. The keepers still have the data."
+          action: "If they serve nobody, run the command in their log. Find the program that has deleted the keys."

@@ -43,7 +43,11 @@ class Keeper:
             stderr=subprocess.STDOUT,
             text=True,
             process_group=0,
-            env={**os.environ, "TMPDIR": self._directory.name},
+            env={
+                **os.environ,
+                "TMPDIR": self._directory.name,
+                "XDG_STATE_HOME": self._directory.name,
+            },
         )
         self._reader = threading.Thread(target=self._read, args=[self.process], daemon=True)
         self._reader.start()

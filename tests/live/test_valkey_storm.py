@@ -26,6 +26,7 @@ def test_short_storm_loses_nothing(tmp_path: Path) -> None:
     [
         ("early-reply", "cut-primary"),
         ("unchecked-read", "cut-resting-primary"),
+        ("long-lease", "cut-resting-primary"),
         ("no-fence", "freeze-primary"),
     ],
 )

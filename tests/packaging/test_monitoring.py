@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 import yaml
@@ -24,6 +24,7 @@ from multipaxos.client.servers import Servers
 from multipaxos.proxy.proxy import Proxy
 from multipaxos.proxy.readings import ProxyReadings
 from multipaxos.proxy.server_connection import Surroundings
+from multipaxos.runtime.monitoring import readings
 from multipaxos.runtime.node.alarms import (
     BEHIND_SECONDS,
     CERTIFICATE_DAYS,
@@ -81,8 +82,12 @@ def shown() -> dict[str, set[str]]:
     )
     of_proxy = ProxyReadings(Proxy(around), Mock(trouble=""))
     port = Port(Primary(host="host", port=1), trust=Mock(), on_accept=Mock(), timeout_seconds=1)
-    of_keeper = KeeperReadings(Keeper(Mock(), port, server.log, 1), "default")
-    for family in (*server.metrics.registry.collect(), *of_proxy.collect(), *of_keeper.collect()):
+    of_keeper = KeeperReadings(
+        Keeper(Mock(), port, server.log, command="", uses_lease=False), "default"
+    )
+    with patch.object(readings, "valkeys_of", return_value=[{"name": "default", "bytes": 1}]):
+        of_server = [*server.metrics.registry.collect()]
+    for family in (*of_server, *of_proxy.collect(), *of_keeper.collect()):
         for sample in family.samples:
             found.setdefault(sample.name, set()).update(sample.labels)
     return found

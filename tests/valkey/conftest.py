@@ -1,9 +1,13 @@
 """What the tests of keepers share."""
 
+import asyncio
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from tests.valkey.world import World
+
+from multipaxos.valkey import term
 
 
 @pytest.fixture
@@ -12,3 +16,9 @@ def world() -> Iterator[World]:
     world = World()
     yield world
     world.close()
+
+
+@pytest.fixture(autouse=True)
+def _virtual_host(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(term, "boot_seconds", lambda: asyncio.get_running_loop().time())
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))

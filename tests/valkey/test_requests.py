@@ -33,12 +33,24 @@ def test_only_the_refused_name_changes(words: list[bytes], cuts: list[int]) -> N
         (request("config", "set", "client-output-buffer-limit", "slave 1 1 1"), b"replicas"),
         (request("client", "kill", "type", "REPLICA"), b"needs that connection"),
         (request("acl", "deluser", "ann", "multipaxos-keeper"), b"needs that user"),
+        (request("client", "kill", "maxage", 1), b"name an ID"),
+        (request("client", "kill", "/a/valkey.sock:0"), b"name an ID"),
+        (request("client", "pause", 60_000), b"pause with WRITE"),
+        (request("config", "set", "tls-auth-clients", "yes"), b"--certificate"),
         (request("migrate", "host", 1, "key", 0, 1), b"before that is safe"),
     ],
 )
 def test_refusal_has_its_reason(sent: bytes, reason: bytes) -> None:
     """Also for an inline command, and for a setting among others."""
     assert reason in Requests().filter(sent)
+
+
+def test_eviction_cannot_be_chosen_while_full() -> None:
+    """The keeper has borrowed maxmemory then."""
+    sent = request("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
+
+    assert Requests().filter(sent) == sent
+    assert b"while the cluster is full" in Requests().filter(sent, is_full=True)
 
 
 def test_fixed_setting_may_be_set_to_its_value() -> None:

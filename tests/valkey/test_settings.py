@@ -1,11 +1,13 @@
 """How the user's valkey.conf is read."""
 
+import ssl
 from pathlib import Path
 
 import pytest
 
-from multipaxos.configuration.address import ConfigError
-from multipaxos.valkey.settings import read_settings
+from multipaxos.configuration.address import Address, ConfigError
+from multipaxos.valkey.access import check_access, restrict_tls
+from multipaxos.valkey.settings import Settings, read_settings
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -19,8 +21,8 @@ def test_file_is_read_as_people_save_it(tmp_path: Path, encoding: str, newline: 
 
     settings = read_settings(tmp_path / "valkey.conf")
 
-    module = f'loadmodule "{tmp_path}/my module.so" "a"'
-    assert settings.lines == ["maxmemory 1gb", module, "user ann on >é"]
+    module = f'loadmodule "{tmp_path}/my module.so" a'
+    assert [one.text() for one in settings.passed] == ["maxmemory 1gb", module, "user ann on >é"]
     assert [*settings.ignored] == ["dir", "port"]
 
 
@@ -33,6 +35,8 @@ def test_file_is_read_as_people_save_it(tmp_path: Path, encoding: str, newline: 
         ("aclfile valkey.conf", "must begin with 'user'"),
         ("aclfile", "line 1: aclfile needs a value"),
         ('rename-command CONFIG ""', "needs the command CONFIG"),
+        ("rename-command DEL remove", "line 1: multipaxos needs the command DEL"),
+        ("user multipaxos-keeper off", "needs the user"),
         ("REDIS0011\0", "is not a text file"),
     ],
 )
@@ -53,3 +57,57 @@ def test_path_stays_one_word() -> None:
 
     assert 'unixsocket "/a\\"\\nport 1"\n' in text
     assert "secret" not in text
+
+
+def settings_of(folder: Path, text: str) -> Settings:
+    """Return the settings in a file with this *text*."""
+    (folder / "valkey.conf").write_text(text)
+    return read_settings(folder / "valkey.conf")
+
+
+@pytest.mark.parametrize(
+    "typed, word",
+    [(r"a\b#", r"a\b#"), (r'"\x41\t\""', 'A\t"'), (r"'it\'s \n'", r"it's \n"), ("a\xa0", "a\xa0")],
+)
+def test_words_are_split_as_valkey_does(tmp_path: Path, typed: str, word: str) -> None:
+    """And Valkey gets the same word."""
+    (directive,) = settings_of(tmp_path, f"requirepass {typed}").passed
+
+    assert (
+        directive.arguments
+        == settings_of(tmp_path, directive.text()).passed[0].arguments
+        == (word,)
+    )
+
+
+@pytest.mark.parametrize(
+    "text, uses_tls, cause",
+    [
+        ("tls-auth-clients yes", True, "cannot check clients' certificates"),
+        ("tls-port 6380", True, "'tls-auth-clients yes' by default"),
+        ("port 0\ntls-port 6380\ntls-auth-clients no", False, "line 2: .* --certificate"),
+        ("tls-ciphersuites TLS_AES_256_GCM_SHA384", True, "cannot obey"),
+        ("bind 127.0.0.1\nprotected-mode no", False, "would need no password"),
+        ("port 0\nunixsocket /run/valkey.sock", False, "would need no password"),
+    ],
+)
+def test_restriction_that_cannot_hold_is_refused(
+    tmp_path: Path, text: str, uses_tls: bool, cause: str
+) -> None:
+    """The keeper would let somebody in whom Valkey would keep out."""
+    with pytest.raises(ConfigError, match=cause):
+        check_access(
+            settings_of(tmp_path, text), Address(host="10.0.0.1", port=1), uses_tls=uses_tls
+        )
+
+
+def test_other_restrictions_are_obeyed_or_warned_of(tmp_path: Path) -> None:
+    """The file that packages ship binds to the loopback address, and must keep working."""
+    text = "bind 127.0.0.1 -::1\ntls-port 1\ntls-auth-clients optional\ntls-protocols TLSv1.3"
+    settings, context = settings_of(tmp_path, text), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+
+    restrict_tls(context, settings)
+
+    assert context.minimum_version == ssl.TLSVersion.TLSv1_3
+    assert check_access(settings, Address(host="127.0.0.1", port=1), uses_tls=True) is None
+    assert "--listen" in check_access(settings, Address(host="10.0.0.1", port=1), uses_tls=True)

@@ -5,6 +5,7 @@ from tests.valkey.world import Host, World, size_of
 
 from multipaxos.valkey import snapshots
 from multipaxos.valkey.replication import Dump
+from multipaxos.valkey.stored_log import SPARE_BYTES
 
 MIB = 2**20
 VALUE = "x" * (MIB // 8)
@@ -35,7 +36,7 @@ def test_endless_load_takes_bounded_room(world: World) -> None:
         sizes.append(size_of(world.keys))
 
     assert primary.keeper.counts["snapshots"] >= 3
-    assert max(sizes) < 2 * LOG_BYTES_MIN
+    assert max(sizes) < 2 * LOG_BYTES_MIN + SPARE_BYTES
     assert standby.keeper.counts["starts"] == 1
     assert world.load_anew() == keys
 
@@ -83,7 +84,7 @@ def test_full_store_can_be_emptied(world: World) -> None:
     world.run(5)
 
     assert not primary.valkey.is_full
-    assert size_of(world.keys) < MIB // 8
+    assert size_of(world.keys) < MIB // 8 + SPARE_BYTES
 
 
 def test_quota_that_others_have_used_up_loses_nothing(world: World) -> None:

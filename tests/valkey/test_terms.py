@@ -176,7 +176,7 @@ def test_restore_makes_all_keepers_go_back(world: World, lag: str) -> None:
     world.run(1)
     standby.route.is_cut = lag != "none"
 
-    world.keys = backup
+    world.keys, world.chain = backup, "restored"
     stale = primary.ask()
     world.run(5)
     (heir,) = (host for host in world.hosts if host.is_primary)
@@ -203,6 +203,7 @@ def violations_in_random_run(seed: int) -> list[str]:
     """Count at whoever believes to be the primary, under cuts, kills and unknown outcomes."""
     with closing(World(seed)) as world:
         chance, requests, seen = world.chance, [], 0
+        world.uses_lease = seed % 2 == 1
         for _ in range(3):
             world.start().route.doubt = 0.1
         for _ in range(120):
@@ -217,9 +218,13 @@ def violations_in_random_run(seed: int) -> list[str]:
                     requests.append((seen + is_write, replies))
             world.run(chance.choice([0.001, 0.02, 1]))
             seen = max((int(one.get("n", 0)) for _, got in requests for one in got), default=0)
-        requests.append((seen, [world.load_anew()]))
-        shown = ((least, int(one.get("n", 0))) for least, got in requests for one in got)
-        return [f"{number} after {least}" for least, number in shown if number < least]
+        erased = [host.keeper.rescue.trouble for host in world.hosts if host.keeper.rescue.trouble]
+        return erased or _violations(requests) or _violations([(seen, [world.load_anew()])])
+
+
+def _violations(requests: list[tuple[int, list[dict[str, str]]]]) -> list[str]:
+    shown = ((least, int(one.get("n", 0))) for least, got in requests for one in got)
+    return [f"{number} after {least}" for least, number in shown if number < least]
 
 
 @pytest.mark.parametrize("seed", range(2))

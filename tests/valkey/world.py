@@ -4,17 +4,25 @@ import asyncio
 import selectors
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
+from itertools import count
 from random import Random
 from types import SimpleNamespace
 from typing import Any
 
 from multipaxos.client import CommandError, NotReachableError, UnknownOutcomeError
-from multipaxos.valkey.errors import KeeperError
+from multipaxos.valkey.errors import ValkeyError
 from multipaxos.valkey.keeper import Keeper
 from multipaxos.valkey.port import Port
-from multipaxos.valkey.records import Head, Keys, Primary, cost_of, decode_head
-from multipaxos.valkey.replication import Dump, Link, Stream
-from multipaxos.valkey.standby import EMPTY_RDB
+from multipaxos.valkey.records import (
+    EMPTY_RDB,
+    SILENCE_SECONDS,
+    Head,
+    Keys,
+    Primary,
+    cost_of,
+    decode_head,
+)
+from multipaxos.valkey.replication import Dump, Link, RdbFile, Stream
 from multipaxos.valkey.stored_log import StoredLog
 from multipaxos.valkey.tasks import until_one_ends
 
@@ -54,9 +62,23 @@ class Route:
         """Return the client."""
         return self
 
-    async def rules(self) -> dict[str, int]:
-        """Return the quota."""
-        return await self._call(lambda: {"quota_mib": self.world.quota_mib}, 1)
+    async def status(self, timeout_seconds: float) -> dict[str, Any]:
+        """Return the chain's name, the quota and the size."""
+        world = self.world
+        return await self._call(
+            lambda: {
+                "chain": world.chain,
+                "rules": {"quota_mib": world.quota_mib},
+                "quota_used_bytes": size_of(world.keys),
+            },
+            timeout_seconds,
+        )
+
+    async def exists(self, *keys: bytes, timeout_seconds: float) -> int:
+        """Count."""
+        return await self._call(
+            lambda: sum(key in self.world.keys for key in keys), timeout_seconds
+        )
 
     async def get_many(self, *keys: bytes, timeout_seconds: float) -> Any:
         """Read."""
@@ -94,12 +116,29 @@ class Route:
 class ModelValkey:
     """A dict. Each line of its stream is a transaction, such as ``a=1 b=2``; ``a=`` deletes."""
 
+    POISON = "poison"
+    """A replica cannot apply a write to this key."""
+    UNLOADABLE = "unloadable"
+    """A file with this key cannot be loaded."""
+
     def __init__(self) -> None:
         self.keys: dict[str, str] = {}
-        self.is_full = self.is_busy = False
+        self.is_primary = self.is_busy = False
+        self.silent_seconds, self.seconds_of_writes = 0, 0.0
+        self.values = {
+            "maxmemory": "0",
+            "maxmemory-policy": "allkeys-lru",
+            "maxmemory-clients": "5%",
+            "min-replicas-to-write": "0",
+        }
         self.is_open_to_all = True
         self._offset, self._rest = -1, b""
         self._stream = asyncio.StreamReader()
+
+    @property
+    def is_full(self) -> bool:
+        """Whether it would refuse growth."""
+        return self.values["maxmemory"] == "1"
 
     def write(self, **values: object) -> None:
         """Apply a transaction, as a primary."""
@@ -120,6 +159,8 @@ class ModelValkey:
     async def feed(self, stream: bytes) -> None:
         *lines, self._rest = (self._rest + stream).split(b"\n")
         for line in lines:
+            if self.POISON.encode() in line:
+                raise ValkeyError("Valkey has crashed")
             self._apply(line + b"\n")
 
     async def watch_feed(self) -> None:
@@ -131,6 +172,7 @@ class ModelValkey:
     async def promote(self, offset: int, _: str | None) -> Stream:
         assert offset == self._offset
         assert not self._rest, "the log ends within a transaction"
+        self.is_primary = True
         return Stream(_link(self._stream), offset)
 
     async def offset(self) -> int:
@@ -145,8 +187,21 @@ class ModelValkey:
         reader.feed_data(file := _line(self.keys))
         return Dump(_link(reader), size=len(file), offset=self._offset)
 
-    async def refuse_growth(self, *, is_full: bool) -> None:
-        self.is_full = is_full
+    async def check(self, file: RdbFile) -> None:
+        if self.UNLOADABLE.encode() in b"".join([part async for part in file.parts()]):
+            raise ValkeyError("Valkey cannot load it")
+
+    async def settings(self, *names: str) -> dict[str, str]:
+        return {name: self.values[name] for name in names}
+
+    async def configure(self, values: dict[str, str]) -> None:
+        self.values |= values
+
+    async def write_seconds(self) -> float:
+        return self.seconds_of_writes
+
+    async def ping_outside_replicas(self) -> None:
+        pass
 
     async def is_protected(self) -> bool:
         return not self.is_open_to_all
@@ -176,10 +231,10 @@ class Host:
 
     def __init__(self, world: "World") -> None:
         self.route, self.said = Route(world), list[str]()
-        self._own = Primary(host="host", port=len(world.hosts))
+        self._own = Primary(host="host", port=next(world.ports))
         self.port = Port(self._own, trust=Any, on_accept=bool, timeout_seconds=TIMEOUT_SECONDS)
         stored = StoredLog(self.route.connect, "test", self)
-        self.keeper = Keeper(stored, self.port, self, TIMEOUT_SECONDS)
+        self.keeper = Keeper(stored, self.port, self, command="keeper", uses_lease=world.uses_lease)
         self.task = world.loop.create_task(self._run())
 
     @property
@@ -203,16 +258,11 @@ class Host:
     alert = note
 
     async def _run(self) -> None:
-        await until_one_ends(self.keeper.watch_primary(), self._keep())
+        await until_one_ends(self.keeper.watch_primary(), self.keeper.keep(self._run_valkey))
 
-    async def _keep(self) -> None:
-        while True:
-            self.valkey: Any = ModelValkey()
-            try:
-                await self.keeper.live(self.valkey, self._own)
-            except KeeperError as error:
-                self.said.append(str(error))
-            await asyncio.sleep(0.1)
+    async def _run_valkey(self) -> None:
+        self.valkey: Any = ModelValkey()
+        await self.keeper.live(self.valkey)
 
 
 class World:
@@ -221,7 +271,8 @@ class World:
     def __init__(self, seed: int = 0) -> None:
         self.loop, self.chance = VirtualLoop(), Random(seed)
         self.keys: dict[bytes, bytes] = {}
-        self.quota_mib = 2048
+        self.quota_mib, self.chain, self.uses_lease = 2048, "first", False
+        self.ports = count(1)
         self.hosts: list[Host] = []
 
     @property
@@ -233,7 +284,7 @@ class World:
         """Return a new host, once it is the primary or could become that."""
         self.hosts.append(host := Host(self))
         self.run_until(lambda: host.keeper.standby and host.keeper.standby.is_ready)
-        self.run(0.2)
+        self.run(SILENCE_SECONDS + 0.3)
         return host
 
     def kill(self, host: Host) -> None:

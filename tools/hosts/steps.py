@@ -8,7 +8,7 @@ from pathlib import Path
 from tools.hosts.machines import CHECKOUT, WAIT_SECONDS, run, wait_for
 from tools.hosts.operator import Operator, manual
 
-LAST_RELEASE = "7d953367"
+LAST_RELEASE = "d7f09ab7"
 
 FIRST_DAY = "running.md#Three servers on three hosts"
 SET_UP, DOWNLOAD = manual(FIRST_DAY)
@@ -35,6 +35,7 @@ ON_PROXY = "ssh 10.0.0.7"
 PROXY_LOG = f"{ON_PROXY} journalctl --unit multipaxos-proxy --output cat"
 AS_APP = "--no-auth-warning --user app --pass $(cat ~/main/clients/app.password)"
 WRITE_BY_PROXY = f"{ON_PROXY} redis-cli {AS_APP} SET by-proxy yes"
+ASK_VALKEY = "redis-cli --no-auth-warning --pass $(sed -n 's/^requirepass //p' ~/main/valkey.conf)"
 
 STEPS: dict[str, Callable[[Operator], None]] = {}
 
@@ -456,16 +457,20 @@ def finish(you: Operator) -> None:
 @step
 def add_valkey(you: Operator) -> None:
     """Give two servers' hosts a Valkey, and a bare one a forwarder. Cut each primary's power."""
-    set_up, install = ADD_VALKEY
+    set_up, move_in, install = ADD_VALKEY
     you.boot("D")
     you.type(set_up.replace("shop=10.0.0.7", "till=10.0.0.4"))
+    you.type("ln -sf redis-check-rdb /usr/bin/redis-server")
+    you.type("redis-server --port 0 --unixsocket ~/old.sock --daemonize yes")
+    you.await_output("redis-cli -s ~/old.sock SET moved in", "OK")
+    you.type("redis-cli -s ~/old.sock SHUTDOWN SAVE", move_in)
     you.type(install, code=1, says="valkey-server")
     for name in "AB":
         # That is all that Debian's package redis-server adds to the programs of redis-tools.
         you.type(f"ssh {you.hosts[name].address} ln -s redis-check-rdb /usr/bin/redis-server")
     you.type(install)
-    login = "--pass $(sed -n 's/^requirepass //p' ~/main/valkey.conf)"
-    ask = f"ssh 10.0.0.4 redis-cli --no-auth-warning {login}"
+    ask = f"ssh 10.0.0.4 {ASK_VALKEY}"
+    you.await_output(f"{ask} GET moved | sed s/^/moved=/", "moved=in")
     for name in "AB":
         you.type(f"{ask} RPUSH cut {name}")
         you.cut(name)
@@ -478,6 +483,50 @@ def add_valkey(you: Operator) -> None:
     you.type("echo 'maxmemory 100mb' >>~/main/valkey.conf", set_up.partition(" --")[0], install)
     you.await_output(f"{ask} CONFIG GET maxmemory", str(100 * 2**20))
     you.await_output(f"{ask} LRANGE cut 0 -1", "A B")
+
+
+@step
+def mistreat_valkey(you: Operator) -> None:
+    """Install a bad setting, and a good one while a keeper is down. Delete its head."""
+    ask = f"ssh 10.0.0.4 {ASK_VALKEY}"
+    you.type("echo 'include more.conf' >>~/main/valkey.conf; echo 'hzz 20' >~/main/more.conf")
+    you.type(*INSTALL, code=1, says="more.conf, line 1")
+    you.type("echo 'hz 20' >~/main/more.conf", "ssh 10.0.0.2 systemctl stop multipaxos-valkey")
+    you.await_output("ssh 10.0.0.1 systemctl show -P StatusText multipaxos-valkey", "Serving")
+    you.type(f"{INSTALL[0]} V1", code=1, says="waits for the other keepers")
+    you.type(*INSTALL)
+    you.await_output(STATUS, "0 bytes behind")
+    you.type("multipaxos execute DEL valkey/default/head")
+    for address in ("10.0.0.1", "10.0.0.2"):
+        said = f"ssh {address} systemctl show -P StatusText multipaxos-valkey"
+        you.await_output(said, "--import")
+    name, _, command = you.type(said).partition("run on ")[2].partition(": ")
+    you.type(f"ssh {you.hosts[name].address} {command.strip().removesuffix('.')}")
+    you.await_output(f"{ask} LRANGE cut 0 -1", "A B")
+
+
+@step
+def drill_with_valkey(you: Operator) -> None:
+    """Give a drill a keeper and a forwarder, and restore it twice. No real host follows it."""
+    copy, set_up, *start, restore, install, _ = (
+        line.replace("10.0.0.4", "10.0.0.5").replace("D", "E") for line in DRILL
+    )
+    you.boot("EF")
+    you.type("ssh 10.0.0.5 ln -s redis-check-rdb /usr/bin/redis-server")
+    you.type("rm -rf monday.backup ~/drill", *BACK_UP, copy, set_up, *start, restore, install)
+    you.type("multipaxos setup ~/drill --valkey V3=10.0.0.5 --forwarder test=10.0.0.6")
+    you.type("multipaxos install ~/drill V3 test")
+    you.await_output(f"ssh 10.0.0.6 {ASK_VALKEY} LRANGE cut 0 -1", "A B")
+    you.type("rm monday.backup", "multipaxos backup monday.backup --config ~/drill/cluster.toml")
+    you.type(start[-1], restore.replace(" --copy", " --force"), install)
+    said = you.type("multipaxos install ~/drill", code=1, says="another cluster's data")
+    for name in ("shop", "till", "V1", "V2"):
+        if f"{name}: this folder" not in said:
+            sys.exit(f"{name} has not refused the drill's folder.")
+    you.await_output(f"ssh 10.0.0.6 {ASK_VALKEY} FLUSHALL", "OK")
+    you.await_output(f"ssh 10.0.0.4 {ASK_VALKEY} LRANGE cut 0 -1", "A B")
+    _use_proxy(you)
+    you.destroy("EF")
 
 
 def _install_until_pip_works(you: Operator, name: str, folder: Path) -> None:

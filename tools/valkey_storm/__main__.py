@@ -18,14 +18,23 @@ from tools.valkey_storm.storm import FAULTS, MOMENTS, BrokenPromiseError, Storm,
 @click.option("--gap", default=1.0, help="The seconds between two faults.")
 @click.option("--seed", type=int, help="Repeat the faults of an earlier run, but not their timing.")
 @click.option("--bug", type=click.Choice([*BUGS]), help="Give each keeper this bug.")
-def main(seconds: float, rate: float, gap: float, seed: int | None, bug: str | None) -> None:
+@click.option("--only", multiple=True, type=click.Choice([*FAULTS]), help="Cause only this fault.")
+def main(
+    *,
+    only: tuple[str, ...],
+    seconds: float,
+    rate: float,
+    gap: float,
+    seed: int | None,
+    bug: str | None,
+) -> None:
     """Run the storm. The exit code is 1 if a promise was broken."""
     seed = secrets.randbelow(10**6) if seed is None else seed
     directory = Path(mkdtemp(prefix="valkey-storm-"))
     print(f"seed {seed}; unless all goes well, the logs stay in {directory}", flush=True)
     try:
         with storm_in(directory, rate=rate, seed=seed, bug=bug or "none") as storm:
-            moments = _rage(storm, seconds, gap)
+            moments = _rage(storm, [*(only or FAULTS)], seconds, gap)
             storm.audit()
     except BrokenPromiseError as error:
         raise click.ClickException(str(error)) from error
@@ -33,11 +42,11 @@ def main(seconds: float, rate: float, gap: float, seed: int | None, bug: str | N
     print(f"Nothing was lost, stale or torn: {dict(storm.load.counts)}, faults {dict(moments)}")
 
 
-def _rage(storm: Storm, seconds: float, gap: float) -> Counter[str]:
-    """Cause all faults in random rounds, and return how many have struck at each moment."""
+def _rage(storm: Storm, chosen: list[str], seconds: float, gap: float) -> Counter[str]:
+    """Cause these faults in random rounds, and return how many have struck at each moment."""
     began, moments, faults = time.monotonic(), Counter[str](), list[str]()
     while time.monotonic() < began + seconds:
-        faults = faults or storm.chance.sample([*FAULTS], len(FAULTS))
+        faults = faults or storm.chance.sample(chosen, len(chosen))
         fault, moment = faults.pop(), storm.chance.choice([*MOMENTS])
         print(f"{time.monotonic() - began:6.0f} s  {fault} {moment}", flush=True)
         moments[moment if storm.strike(fault, moment) else "at any time"] += 1

@@ -58,6 +58,8 @@ class Load:
         self.counts = Counter[str]()
         self.avoided: Keeper | None = None
         """Writers do not connect to this keeper."""
+        self.may_be_full = False
+        """Whether a write may be refused for lack of room."""
         self.may_write = threading.Event()
         self.may_write.set()
         self._keepers, self._rate, self._seed = keepers, rate, seed
@@ -107,7 +109,9 @@ class Load:
                     with suppress(redis.ConnectionError, redis.TimeoutError):
                         session(subject, chance)
                 except Exception as error:  # noqa: BLE001 - whatever else is a finding
-                    if "no primary was reached" not in str(error):
+                    is_full = isinstance(error, redis.OutOfMemoryError) or "OOM" in str(error)
+                    is_full |= "NOREPLICAS" in str(error)
+                    if not ((is_full and self.may_be_full) or "no primary was" in str(error)):
                         self.violations.append(f"unexpected reply: {error!r}")
 
         self._threads.append(threading.Thread(target=run, daemon=True))

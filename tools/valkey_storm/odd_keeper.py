@@ -14,8 +14,10 @@ from typing import Any
 
 from multipaxos.cli import main
 from multipaxos.client.asynchronous import AsyncShell
+from multipaxos.valkey import term
 from multipaxos.valkey.primary import Gate
-from multipaxos.valkey.stored_log import StoredLog, Term
+from multipaxos.valkey.stored_log import StoredLog
+from multipaxos.valkey.term import Term
 
 
 def _early_reply(patch: Callable[..., None]) -> None:
@@ -40,7 +42,16 @@ def _no_fence(patch: Callable[..., None]) -> None:
     patch(StoredLog, "_transact", lambda stored, _, commands: transact(stored, {}, commands))
 
 
-BUGS = {"early-reply": _early_reply, "unchecked-read": _unchecked_read, "no-fence": _no_fence}
+def _long_lease(patch: Callable[..., None]) -> None:
+    patch(term, "LEASE_SECONDS", 20.0)
+
+
+BUGS = {
+    "early-reply": _early_reply,
+    "unchecked-read": _unchecked_read,
+    "no-fence": _no_fence,
+    "long-lease": _long_lease,
+}
 """Each function plants its bug, with a function like setattr."""
 
 

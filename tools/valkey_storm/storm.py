@@ -10,6 +10,8 @@ from random import Random
 
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, keeping
 from tests.live.keepers import Keeper, primary_among
+from tools.valkey_storm import fullness
+from tools.valkey_storm.fullness import SERVER_OPTIONS
 from tools.valkey_storm.load import Load
 
 from multipaxos import ClientError, connect
@@ -26,7 +28,6 @@ MOMENTS: dict[str, Callable[[Head], object]] = {
     "during a snapshot": lambda head: head.parts.incomplete,
 }
 """When a fault may strike, each with what the head then shows."""
-SERVER_OPTIONS = ["--state", "dictionary", "--quiet"]
 
 
 class BrokenPromiseError(Exception):
@@ -190,6 +191,10 @@ FAULTS: dict[str, Callable[[Storm], None]] = {
         Storm.freeze_valkey,
         Storm.kill_servers,
         Storm.freeze_servers,
+        fullness.fill_quota,
+        fullness.fill_reserve,
+        fullness.fill_memory,
+        fullness.fill_clients,
     )
 }
 
@@ -199,7 +204,11 @@ def storm_in(directory: Path, *, rate: float, seed: int, bug: str = "none") -> I
     """Start all processes and clients, and end them in any case."""
     program = [sys.executable, str(Path(__file__).with_name("odd_keeper.py")), bug]
     with keeping(directory, "dictionary") as cluster, ExitStack() as stack:
-        keepers = [Keeper(["--config", cluster.config_path], program) for _ in range(KEEPERS)]
+        # One keeper confirms its reads at the cluster, unless the bug is in the lease.
+        leases = [
+            ["--lease-reads"] * bool(number or bug == "long-lease") for number in range(KEEPERS)
+        ]
+        keepers = [Keeper(["--config", cluster.config_path, *lease], program) for lease in leases]
         load = Load(keepers, rate=rate, seed=seed)
         stack.callback(load.end)
         for number, keeper in enumerate(keepers):

@@ -14,15 +14,21 @@ from multipaxos.cli.backup import PIPE, plain
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import errors_told
 from multipaxos.cli.parameters import FILE, json_option
+from multipaxos.cli.valkey_status import in_words, sizes_of
 from multipaxos.machines import MACHINES
 from multipaxos.machines.keyspace.databases import split_name
 from multipaxos.machines.keyspace.pages import HIDDEN
+from multipaxos.machines.keyspace.quota import ENTRY_BYTES
+from multipaxos.machines.keyspace.valkeys import owner_of
+from multipaxos.machines.texts import bytes_of
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.backup_file import BackupError, BackupReader, open_backup
 from multipaxos.runtime.storage.base import DamagedError, reason
 from multipaxos.runtime.storage.log_format import read_header
 from multipaxos.runtime.storage.records import SEPARATOR, read_records
+from multipaxos.valkey.errors import FormatError
+from multipaxos.valkey.records import Head, Space, decode_head
 
 SQLITE = b"SQLite format 3\0"
 JSON_STATE = b'{"checksum":'
@@ -42,8 +48,13 @@ def inspect(path: Path, as_json: bool) -> None:
     with errors_told(as_json=as_json), reading(path) as reader:
         is_built_in = reader.header.machine in MACHINES
         ending, keys = 0, Counter[int]()
+        heads, used_bytes = dict[str, str](), 0
         for entries in reader.entries():
             for name, item in entries if is_built_in else ():
+                text = item[0] if isinstance(item, list) and item else item
+                used_bytes += ENTRY_BYTES + len(name or "") + len(str(text))
+                if name and name.endswith("/head") and owner_of(split_name(name)[1], str(text)):
+                    heads[name] = str(text)
                 is_list = isinstance(item, list)
                 if item is not None and not (is_list and item[1:2] == [HIDDEN]):
                     ending += is_list
@@ -51,11 +62,21 @@ def inspect(path: Path, as_json: bool) -> None:
         facts = {**plain(reader.header), "bytes": reader.bytes_read}
         if is_built_in:
             facts |= {"ending": ending, "databases": dict(sorted(keys.items()))}
+        if valkeys := [*_valkeys(heads, Space.of(facts | {"quota_used_bytes": used_bytes}))]:
+            facts["valkeys"] = valkeys
     if as_json:
         click.echo(json.dumps(facts))
         return
     for name, words in _lines(facts):
         click.echo(f"{name:<8}{words}")
+
+
+def _valkeys(heads: dict[str, str], space: Space) -> Iterator[dict[str, Any]]:
+    for name, text in sorted(heads.items()):
+        database, key = split_name(name)
+        with suppress(FormatError):
+            head = decode_head(bytes_of(text), key.encode()) or Head()
+            yield {"name": owner_of(key, text), "database": database, **sizes_of(head, space)}
 
 
 def _lines(facts: dict[str, Any]) -> Iterator[tuple[str, str]]:
@@ -72,6 +93,8 @@ def _lines(facts: dict[str, Any]) -> Iterator[tuple[str, str]]:
     yield "entries", f"{facts['entries']:,}{ending}"
     if any(keys := facts.get("databases", {})):
         yield "", ", ".join(f"{count:,} in database {number}" for number, count in keys.items())
+    for valkey in facts.get("valkeys", ()):
+        yield "valkey", next(in_words(valkey))
     yield "rules", ", ".join(f"{name} {value}" for name, value in facts["rules"].items())
 
 

@@ -28,6 +28,7 @@ from multipaxos.cli.output import GAP, open_console, table
 from multipaxos.cli.parameters import timeout_option
 from multipaxos.cli.statuses import Found, answered, ask_all, newest_of, release_of, survey
 from multipaxos.cli.targets import Targets, cluster_options
+from multipaxos.cli.valkey_status import in_words, with_keepers
 from multipaxos.client import ClientError, OtherServerError
 from multipaxos.machines.register import Register
 from multipaxos.trace import printable
@@ -46,8 +47,8 @@ def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
     """
     Show each server's link, value, master, lease, proposal numbers and release, or only SERVER's.
 
-    "promised" and "accepted" refer to the link in progress, the one after "link". Any alarms
-    are listed below. A server that cannot be asked is judged by what the others hear from it.
+    "promised" and "accepted" refer to the link in progress, the one after "link". Any Valkeys and
+    alarms are listed below. A server that cannot be asked is judged by what the others hear.
 
     Exit code 0: at least one of these servers answered. Exit code 1: none did, they keep different
     chains or one that was given up, or --check cannot tell. Exit code 3, only with --check: too few
@@ -56,7 +57,7 @@ def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
     if uids:
         targets = targets.only(",".join(uids))
     found = ask_all(targets) if uids else survey(targets)[1]
-    print_statuses(found, as_json=targets.as_json)
+    print_statuses(with_keepers(found, targets), as_json=targets.as_json)
     if not answered(found) or split_of(found):
         sys.exit(EXIT_FAILED)
     if check and not (verdict := can_decide(survey(targets)[1] if uids else found)):
@@ -96,7 +97,14 @@ def lines_of(found: Found, width: int) -> list[Text]:
         *wrapped(releases_in_words(found), "", width),
     ]
     upgrade = wrapped(unfinished_upgrade(found), WAITS_STYLE, width)
-    return [*lines, *upgrade, *alarm_lines(found, width)]
+    return [*lines, *upgrade, *_valkey_lines(found), *alarm_lines(found, width)]
+
+
+def _valkey_lines(found: Found) -> Iterator[Text]:
+    statuses = answered(found).values()
+    for valkey in newest_of(statuses).get("valkeys", ()) if statuses else ():
+        first, *keepers = in_words(valkey)
+        yield from (Text(printable(line)) for line in (f"Valkey {first}", *keepers))
 
 
 def releases_in_words(found: Found) -> str:

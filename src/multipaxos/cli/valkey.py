@@ -2,15 +2,16 @@
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable
+import shlex
+from collections.abc import Coroutine
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from multipaxos.cli.connections import given_login
 from multipaxos.cli.entry import BadInputError, FailedError, sentence
-from multipaxos.cli.failures import failure_of
 from multipaxos.cli.parameters import (
     FilePath,
     Parsed,
@@ -22,10 +23,6 @@ from multipaxos.cli.proxy import can_reread
 from multipaxos.cli.targets import Targets, cluster_options, read_targets
 from multipaxos.client import (
     AsyncValue,
-    AuthenticationError,
-    ClientError,
-    CommandError,
-    RefusedError,
     connect_async,
 )
 from multipaxos.client.servers import shown
@@ -34,7 +31,7 @@ from multipaxos.configuration.server_defaults import LOG_FORMATS
 from multipaxos.configuration.tls_files import TlsFiles
 
 if TYPE_CHECKING:
-    from multipaxos.valkey.keeper import Launch
+    from multipaxos.valkey.child import Launch
     from multipaxos.valkey.process import KeeperOptions, PrintedLog
 
 FILE = FilePath(what="file", dir_okay=False)
@@ -84,6 +81,26 @@ def _name(text: str, what: str) -> str:
     type=FILE,
     help="Store this RDB file as the data of a new Valkey, and exit.",
 )
+@option(
+    "--export",
+    "export_path",
+    metavar="FILE",
+    type=FILE,
+    help="Write the data to this RDB file, and exit.",
+)
+@option("--backup", metavar="FILE", type=FILE, help="Export from this backup of the cluster.")
+@click.option(
+    "--repair",
+    is_flag=True,
+    help="If no keeper can apply the log: skip the writes that fail, list them, and exit.",
+)
+@click.option("--check", is_flag=True, help="Check that a keeper could start here, and exit.")
+@click.option(
+    "--lease-reads",
+    is_flag=True,
+    help="Answer reads without asking the cluster. This relies on the rates of the keepers' "
+    "clocks, and needs release 0.9.0 on all keepers.",
+)
 @option("--certificate", metavar="FILE", type=FILE, help="Take clients with TLS only.")
 @option("--certificate-key", metavar="FILE", type=FILE, help="The key, if it has its own file.")
 @option(
@@ -121,6 +138,11 @@ def valkey(
     valkey_config: Path | None,
     forward_only: bool,
     rdb_path: Path | None,
+    export_path: Path | None,
+    backup: Path | None,
+    repair: bool,
+    check: bool,
+    lease_reads: bool,
     certificate: Path | None,
     certificate_key: Path | None,
     metrics: Address | None,
@@ -134,18 +156,29 @@ def valkey(
     One becomes the primary, and the others pass their clients on to it and stand by. SIGTERM or
     Ctrl+C hands over first.
     """
+    from multipaxos.cli import valkey_files
     from multipaxos.valkey.process import KeeperOptions, PrintedLog
 
+    tasks = sum(map(bool, (rdb_path, export_path, repair, check)))
+    if tasks > 1:
+        raise BadInputError("Give only one of --import, --export, --repair and --check.")
+    if export_path is None:
+        refuse_options(["backup"], "{option} goes with --export.")
     if forward_only:
-        refuse_options(["valkey_config", "rdb_path"], "{option} needs a Valkey on this host.")
-    elif advertise is None and rdb_path is None and listen.host in ("0.0.0.0", "::"):  # noqa: S104
+        own = ["valkey_config", "rdb_path", "export_path", "repair", "check", "lease_reads"]
+        refuse_options(own, "{option} needs a Valkey on this host.")
+    elif advertise is None and not tasks and listen.host in ("0.0.0.0", "::"):  # noqa: S104
         raise BadInputError(f"Say with --advertise where the other hosts reach {listen}.")
     if certificate is None:
         refuse_options(["certificate_key"], "{option} needs --certificate.")
     own_files = TlsFiles(certificate_file=certificate, key_file=certificate_key)
+    connector, log = _Connector(targets), PrintedLog(name, log_format)
     options = KeeperOptions(
         name=name,
-        connect=_connector(targets),
+        connect=connector.connect,
+        has_new_servers=connector.has_new_servers,
+        command=_command_line(targets),
+        uses_lease=lease_reads,
         launch=None if forward_only else _launch(valkey_config),
         listen=listen,
         advertised=advertise or listen,
@@ -155,81 +188,87 @@ def valkey(
         timeout_seconds=targets.timeout_seconds,
         ends_with_input=end_with_stdin,
     )
-    asyncio.run(_main(options, rdb_path, PrintedLog(name, log_format)))
+    if rdb_path is not None:
+        _run(valkey_files.import_from(rdb_path, options, log))
+    elif export_path is not None:
+        _run(valkey_files.export_to(export_path, backup, targets.database, options, log))
+    elif repair:
+        _run(valkey_files.repair_log(options, log))
+    else:
+        _run(_keep(options, log, only_checks=check))
 
 
 def _launch(valkey_config: Path | None) -> "Launch":
-    from multipaxos.valkey.child import find_program
-    from multipaxos.valkey.keeper import Launch
+    from multipaxos.valkey.child import Launch, find_program
     from multipaxos.valkey.settings import read_settings
 
     return Launch(settings=read_settings(valkey_config), program=find_program())
 
 
-async def _main(options: "KeeperOptions", rdb_path: Path | None, log: "PrintedLog") -> None:
+def _run(work: Coroutine[Any, Any, None]) -> None:
     from multipaxos.runtime.ports import NotStartedError
     from multipaxos.valkey.errors import FormatError
-    from multipaxos.valkey.process import KeeperProcess
 
-    await _check_login(options, may_wait=rdb_path is None)
     try:
-        if rdb_path is None:
-            await KeeperProcess(options, log).run()
-        else:
-            await _import(options, rdb_path, log)
+        asyncio.run(work)
     except NotStartedError as error:
         raise BadInputError(f"The keeper {error}.") from error
     except FormatError as error:
         raise FailedError(sentence(str(error))) from error
 
 
-async def _check_login(options: "KeeperOptions", *, may_wait: bool) -> None:
-    """End with an error if the cluster refuses us. If we *may wait*, it need not answer yet."""
-    from multipaxos.valkey.records import Keys
+async def _keep(options: "KeeperOptions", log: "PrintedLog", *, only_checks: bool) -> None:
+    from multipaxos.cli.valkey_files import check_login
+    from multipaxos.valkey.access import check_access
+    from multipaxos.valkey.child import check_settings
+    from multipaxos.valkey.process import KeeperProcess
 
-    keys = Keys(options.name)
-    try:
-        async with await options.connect() as store:
-            await (store.delete if options.launch else store.exists)(keys.probe)
-    except ClientError as error:
-        is_final = isinstance(error, AuthenticationError | CommandError) or (
-            isinstance(error, RefusedError) and "NOPERM" in str(error)
-        )
-        if is_final or not may_wait:
-            raise failure_of(error, is_read=True) from error
-
-
-async def _import(options: "KeeperOptions", path: Path, log: "PrintedLog") -> None:
-    from multipaxos.valkey.errors import KeeperError
-    from multipaxos.valkey.keeper import import_file
-    from multipaxos.valkey.stored_log import StoredLog
-
-    assert options.launch is not None
-    stored = StoredLog(options.connect, options.name, log)
-    try:
-        with path.open("rb") as file:
-            await import_file(stored, file, options.launch, log)
-    except OSError as error:
-        raise BadInputError(f"Cannot read {path}: {error.strerror or error}.") from error
-    except KeeperError as error:
-        raise FailedError(f"{path} was not imported: {error}.") from error
-    finally:
-        await stored.close()
-    log.note("imported", f"has imported {path}")
+    launch, uses_tls = options.launch, options.certificate is not None
+    if launch and (warning := check_access(launch.settings, options.listen, uses_tls=uses_tls)):
+        log.alert("exposed", warning)
+    process = KeeperProcess(options, log)
+    if launch and only_checks:
+        await check_settings(launch)
+        log.note("checked", f"can start version {launch.program.version} of {launch.program.path}")
+    else:
+        await check_login(options, writes=launch is not None, may_wait=True)
+        await process.run()
 
 
-def _connector(first: Targets) -> Callable[[], Awaitable[AsyncValue]]:
-    """Return what connects to the cluster, as its files then say, or else as they did *first*."""
-    given = click.get_current_context().params
+def _command_line(targets: Targets) -> str:
+    """Return this command, with the options that lead to the same Valkey in any directory."""
+    given, login = click.get_current_context().params, given_login()
+    values = {
+        "config": targets.config.path,
+        "via": given["via"] and re.sub(r"//[^,]*@", "//", given["via"]),
+        **login,
+        "name": given["name"] != "default" and given["name"],
+        "valkey_config": given["valkey_config"],
+    }
+    words = ["multipaxos", "valkey"]
+    for name, value in values.items():
+        if value:
+            shown_value = value.absolute() if isinstance(value, Path) else value
+            words += [f"--{name.replace('_', '-')}", str(shown_value)]
+    return shlex.join(words)
 
-    async def connect() -> AsyncValue:
-        targets = first
+
+class _Connector:
+    """Connects to the cluster as its files now say, or else as they last did."""
+
+    def __init__(self, first: Targets) -> None:
+        self._targets, self._given = first, click.get_current_context().params
+
+    async def connect(self) -> AsyncValue:
+        self.has_new_servers()
+        return await _connect(self._targets)
+
+    def has_new_servers(self) -> bool:
+        before, given = self._targets.servers, self._given
         if can_reread(given):
             with suppress(click.ClickException, ConfigError):
-                targets = read_targets(given["config_path"], given["via"], CHECK_SECONDS)
-        return await _connect(targets)
-
-    return connect
+                self._targets = read_targets(given["config_path"], given["via"], CHECK_SECONDS)
+        return self._targets.servers != before
 
 
 async def _connect(targets: Targets) -> AsyncValue:

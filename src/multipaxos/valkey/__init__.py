@@ -8,11 +8,15 @@ keeper is the primary is a *term*.
 
 Reading order:
 
-1. What is stored: ``records`` has the format, and ``stored_log`` reads and writes it.
+1. What is stored: ``records`` has the format, ``stored_log`` reads it, and ``term`` writes it.
 2. The decisions: ``primary``, which begins with the safety argument, ``standby`` and ``snapshots``.
-3. Valkey: ``settings`` configures it, ``child`` runs it, and ``replication`` speaks its protocol.
-4. Clients: ``port`` connects them to the primary, and ``requests`` refuses a few commands.
-5. The program: ``keeper`` changes between the roles, and ``process`` has the signals and the log.
+3. What others may do to the cluster: ``room`` for a full one, ``witness`` for a restored one, and
+   ``rescue`` for deleted keys.
+4. Valkey: ``config_file``, ``settings`` and ``access`` configure it, ``child`` runs it, ``control``
+   calls it, and ``replication`` speaks its protocol.
+5. Clients: ``port`` connects them to the primary, and ``requests`` refuses a few commands.
+6. The program: ``keeper`` changes between the roles, and ``process`` has the signals and the log.
+7. Without a keeper: ``transfer`` imports, exports and repairs, with the help of ``replay``.
 
 Nothing here is public, except the command and the stored format.
 """

@@ -2,6 +2,11 @@
 
 from multipaxos.errors import MultipaxosError
 
+HOW_TO_MAKE_ROOM = (
+    "delete keys, or raise the quota with 'multipaxos rules set quota_mib', and give each server "
+    "four times as much memory"
+)
+
 
 class KeeperError(MultipaxosError):
     """The keeper cannot go on with its present Valkey."""
@@ -17,6 +22,13 @@ class FencedError(KeeperError):
 
 class FullError(KeeperError):
     """A write fits neither into the cluster's quota nor into its reserve."""
+
+    def __init__(self, cause: str = "the cluster is full, and so is its reserve") -> None:
+        super().__init__(f"{cause}: {HOW_TO_MAKE_ROOM}")
+
+
+class DamagedError(KeeperError):
+    """Somebody has deleted a key that the head names."""
 
 
 class FormatError(MultipaxosError):

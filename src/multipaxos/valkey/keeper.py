@@ -2,163 +2,219 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
-from math import ceil
-from os import fstat
-from typing import BinaryIO, NoReturn
+from typing import NoReturn
 
-from multipaxos.configuration.address import Address, ConfigError
+from multipaxos.configuration.address import ConfigError
 from multipaxos.front_end.log import Log
-from multipaxos.valkey.child import Program, Valkey, running, watch_process
-from multipaxos.valkey.errors import KeeperError, ValkeyError
+from multipaxos.valkey.control import Valkey
+from multipaxos.valkey.errors import DamagedError, FullError, KeeperError, ValkeyError
 from multipaxos.valkey.port import Port
 from multipaxos.valkey.primary import Gate
-from multipaxos.valkey.records import CHUNK_BYTES, Primary, cost_of
-from multipaxos.valkey.settings import Settings
-from multipaxos.valkey.snapshots import QUOTA_SHARE, Snapshots
-from multipaxos.valkey.standby import POLL_SECONDS, Silence, Standby, found
-from multipaxos.valkey.stored_log import StoredLog, Term
+from multipaxos.valkey.records import Report
+from multipaxos.valkey.rescue import Rescue
+from multipaxos.valkey.room import Room
+from multipaxos.valkey.snapshots import Snapshots
+from multipaxos.valkey.standby import Standby
+from multipaxos.valkey.stored_log import StoredLog
 from multipaxos.valkey.tasks import until_one_ends
+from multipaxos.valkey.term import Term
+from multipaxos.valkey.witness import POLL_SECONDS, Witness
 
-DOUBT_SECONDS = 1.0
-"""New clients wait while the primary has been silent for this long, as it may be about to go."""
 RESIGN_SECONDS = 2.0
 DRAIN_SECONDS = 5.0
 """How long a primary that stops waits for the replies that are under way."""
+HANDOVER_SECONDS = 0.5
+"""How long it then waits for a standby to take over."""
+LAST_SNAPSHOT_SECONDS = 20.0
+"""If none does, it has this long for a snapshot."""
 RESTART_SECONDS = 0.1
 RESTART_SECONDS_MAX = 10.0
 """The pause before a new Valkey doubles up to this, while none catches up with the log."""
-
-
-@dataclass(frozen=True, kw_only=True)
-class Launch:
-    """How a keeper starts its Valkey."""
-
-    program: Program
-    settings: Settings
+FROZEN_SECONDS = 3
+"""A keeper is not ready while its Valkey has been silent for longer than this."""
 
 
 class Keeper:
     """Keeps the *port* pointed at the primary, and runs a Valkey that can become that."""
 
-    def __init__(self, stored: StoredLog, port: Port, log: Log, timeout_seconds: float) -> None:
+    def __init__(
+        self, stored: StoredLog, port: Port, log: Log, *, command: str, uses_lease: bool
+    ) -> None:
+        """*command* is the command line that names this Valkey, for the advice in messages."""
         self.stored, self.port = stored, port
         self.standby: Standby | None = None
-        self.snapshots: Snapshots | None = None
-        """None unless this keeper is the primary."""
         self.counts = Counter[str]()
-        self._log, self._timeout_seconds = log, timeout_seconds
-        self._has_valkey = False
+        self._log, self._command, self._uses_lease = log, command, uses_lease
+        self._witness = Witness(stored)
+        self.rescue = Rescue(stored, self._witness, log, command)
+        self._snapshots: Snapshots | None = None
+        """None unless this keeper is the primary."""
+        self._failed_snapshot: int | None = None
+        """As in the report. It counts until a Valkey has caught up."""
+        self._has_valkey = self._is_stopping = False
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether its present Valkey has had the whole log once."""
+        return self.standby is not None and self.standby.is_ready
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether its Valkey has stopped answering."""
+        return self.standby is not None and self.standby.valkey.silent_seconds > FROZEN_SECONDS
+
+    @property
+    def lag_bytes(self) -> int | None:
+        """How much of the log a standby has yet to apply; None while it loads the snapshot."""
+        if self.port.gate is not None:
+            return 0
+        if self.standby is None or self.standby.applied_offset < 0 or self.port.head is None:
+            return None
+        return max(0, self.port.head.offset - self.standby.applied_offset)
 
     def why_not_ready(self) -> str | None:
         """Return None if clients are served, and this keeper could take over if it has a Valkey."""
         if self.stored.trouble:
             return f"it cannot use the cluster: {self.stored.trouble}"
-        if self.port.gate is not None:
-            return None
-        if self._has_valkey and not (self.standby and self.standby.is_ready):
-            return "its Valkey has yet to load the data"
-        if not self.port.has_primary:
-            return "there is no primary"
-        if self.port.other_primary is None:
-            return "the primary has advertised the same address as this keeper"
-        return f"it cannot reach the primary: {self.port.trouble}" if self.port.is_failing else None
+        return self.rescue.trouble or self._why_valkey_not_ready() or self.port.why_not_serving()
 
     async def watch_primary(self) -> NoReturn:
         """Tell the port who the primary is."""
-        silence, known = Silence(DOUBT_SECONDS), None
+        known = None
         while True:
-            head = await self.stored.head()
-            self.port.follow(head, has_primary=head is not None and not silence.is_vacant(head))
+            head = await self._witness.look()
+            is_erased = self._has_valkey and (self._witness.is_erased or self.rescue.trouble)
+            self.port.follow(head, has_primary=self._witness.has_primary and not is_erased)
             if head and head.term != known and (primary := self.port.other_primary):
-                known, address = head.term, str(Address(host=primary.host, port=primary.port))
+                known, address = head.term, primary.address
                 self._log.note("follows", f"passes clients on to {address}", primary=address)
             await asyncio.sleep(POLL_SECONDS)
 
-    async def keep(self, launch: Launch, own: Primary) -> NoReturn:
-        """Run one Valkey after the other. Raises ConfigError if the very first does not start."""
-        self._has_valkey, pause = True, RESTART_SECONDS
-        while True:
-            try:
-                async with running(launch.program, launch.settings, self._log) as (valkey, process):
-                    await until_one_ends(watch_process(process), self.live(valkey, own))
-            except KeeperError as error:
-                if not self.counts["starts"]:
-                    raise ConfigError(f"{error}; its own message is above") from error
-                self._log.alert("restart", f"starts a new Valkey from the log: {error}")
-            was_ready = self.standby is not None and self.standby.is_ready
-            self.standby = None
-            pause = RESTART_SECONDS if was_ready else min(2 * pause, RESTART_SECONDS_MAX)
-            await asyncio.sleep(pause)
+    async def keep(self, run_valkey: Callable[[], Awaitable[None]]) -> None:
+        """
+        Run one Valkey after the other. Raises ConfigError if the very first does not start.
 
-    async def drain(self) -> None:
-        """Take no more requests, and deliver the replies to those that were taken."""
+        *run_valkey* starts one, and calls :meth:`live` with it.
+        """
+        self._has_valkey = True
+        await until_one_ends(self._restart(run_valkey), self._report())
+
+    async def stop(self) -> None:
+        """Answer the requests that were taken, and hand over. If nobody can, store a snapshot."""
+        self._is_stopping = True
         self.port.stop_reading()
+        gate, snapshots = self.port.gate, self._snapshots
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_SECONDS):
-                await (self.port.gate.drain() if self.port.gate else asyncio.sleep(POLL_SECONDS))
+                await (gate.drain() if gate else asyncio.sleep(POLL_SECONDS))
+        if gate is None or snapshots is None or not await self._resign(gate.term):
+            return
+        # No standby may have tried this log. If one takes over after all, that ends keep().
+        if snapshots.has_log and snapshots.storing_seconds < LAST_SNAPSHOT_SECONDS:
+            await asyncio.sleep(HANDOVER_SECONDS)
+            with suppress(TimeoutError, KeeperError):
+                async with asyncio.timeout(LAST_SNAPSHOT_SECONDS):
+                    await gate.term.confirm()
+                    await snapshots.replace_log()
 
-    async def live(self, valkey: Valkey, own: Primary) -> None:
+    async def live(self, valkey: Valkey) -> None:
         """Make a new *valkey* a standby, and then the primary, until a KeeperError ends that."""
         await valkey.prepare()
         self.counts["starts"] += 1
-        self.standby = Standby(self.stored, valkey)
-        term = await until_one_ends(self.standby.follow(own), valkey.watch_feed())
+        await self.rescue.wait_for_data()
+        self.standby = standby = Standby(self.stored, valkey, self._witness)
         try:
-            await self._lead(term, valkey)
-        finally:
-            self.snapshots = None
-            self.port.lead(None)
-            with suppress(TimeoutError, KeeperError):
-                async with asyncio.timeout(RESIGN_SECONDS):
-                    await term.resign()
+            term = await until_one_ends(standby.follow(self.port.own), valkey.watch_feed())
+            try:
+                await self._lead(term, valkey)
+            finally:
+                self._snapshots = None
+                await self._resign(term)
+        except KeeperError:
+            if standby.applied_offset >= 0:
+                await self.rescue.save_if_last_copy(valkey)
+            raise
 
     async def _lead(self, term: Term, valkey: Valkey) -> None:
+        term.uses_lease = self._uses_lease
+        room = Room(term, valkey, self._log)
+        await room.prepare()
         stream = await valkey.promote(term.head.offset, term.head.notifications)
-        gate = Gate(term, valkey, stream)
-        self.snapshots = snapshots = Snapshots(term, valkey, self._log, self.counts)
-
-        async def open_port() -> None:
-            await snapshots.prepare()
-            self.port.lead(gate)
-            self.counts["terms"] += 1
-            self._log.note("primary", "is the primary", term=term.head.term)
-            await snapshots.run()
-
-        await until_one_ends(stream.receive(), gate.run(self._timeout_seconds), open_port())
-
-
-async def import_file(stored: StoredLog, file: BinaryIO, launch: Launch, log: Log) -> None:
-    """Make the RDB *file* the first snapshot, if Valkey can load it. Raises KeeperError."""
-    head = await stored.head()
-    if head is not None and head.snapshot is not None:
-        raise KeeperError(
-            f"the cluster already has the keys {stored.keys.prefix.decode()}*: choose another "
-            "--name, or stop its keepers and delete those keys"
+        gate = Gate(term, valkey, stream, room)
+        self._snapshots = Snapshots(term, valkey, room, self._log, self.counts)
+        self.port.lead(gate)
+        self.counts["terms"] += 1
+        self._log.note("primary", "is the primary", term=term.head.term)
+        await until_one_ends(
+            stream.receive(), gate.run(self.port.timeout_seconds), room.run(), self._snapshots.run()
         )
 
-    size, quota = fstat(file.fileno()).st_size, await stored.quota_bytes()
-    if quota and (needed := cost_of(size, keys=size // CHUNK_BYTES + 1) / QUOTA_SHARE) > quota:
-        raise KeeperError(
-            f"it needs a quota of over {ceil(needed / 2**20)} MiB: raise that with 'multipaxos "
-            "rules set quota_mib'"
-        )
+    async def _resign(self, term: Term) -> bool:
+        self.port.lead(None)
+        with suppress(TimeoutError, KeeperError):
+            async with asyncio.timeout(RESIGN_SECONDS):
+                await term.resign()
+                return True
+        return False
 
-    async def parts() -> AsyncIterator[bytes]:
-        file.seek(0)
-        while part := file.read(CHUNK_BYTES):
-            yield part
+    async def _restart(self, run_valkey: Callable[[], Awaitable[None]]) -> None:
+        pause = RESTART_SECONDS
+        while True:
+            try:
+                await run_valkey()
+            except KeeperError as error:
+                if not self.counts["starts"]:
+                    raise ConfigError(f"{error}; its own message is above") from error
+                if self._is_stopping:
+                    return
+                self._note_failure(error)
+            pause = RESTART_SECONDS if self.has_caught_up else min(2 * pause, RESTART_SECONDS_MAX)
+            self.standby = None
+            await asyncio.sleep(pause)
 
-    async def load(valkey: Valkey) -> None:
-        await valkey.load(parts(), size=size, offset=0)
-        while await valkey.applied_offset() < 0:
-            await asyncio.sleep(POLL_SECONDS)
+    def _note_failure(self, error: KeeperError) -> None:
+        standby, self._failed_snapshot = self.standby, None
+        self.stored.overflows += isinstance(error, FullError)
+        is_following = standby and not standby.valkey.is_primary
+        if (
+            standby
+            and standby.head
+            and is_following
+            and isinstance(error, ValkeyError | DamagedError)
+        ):
+            self._failed_snapshot = standby.head.parts.first
+        advice = "" if self._failed_snapshot is None or self.has_caught_up else self._way_out()
+        self._log.alert("restart", f"starts a new Valkey from the log: {error}{advice}")
 
-    try:
-        async with running(launch.program, launch.settings, log) as (valkey, process):
-            await until_one_ends(watch_process(process), valkey.watch_feed(), load(valkey))
-    except ValkeyError as error:
-        raise KeeperError("Valkey cannot load it; its own message is above") from error
-    await found(stored, head, parts())
+    def _way_out(self) -> str:
+        if self.port.has_primary:
+            return ". If a new snapshot does not help, give it the primary's version and settings"
+        return f". If no keeper can apply the log, skip what fails with: {self._command} --repair"
+
+    def _why_valkey_not_ready(self) -> str | None:
+        if self.has_caught_up or not self._has_valkey:
+            return "its Valkey does not answer" if self.is_frozen else None
+        if self._failed_snapshot is None:
+            return "its Valkey has yet to load the data"
+        return f"its Valkey has failed, and has yet to load the data again{self._way_out()}"
+
+    async def _report(self) -> NoReturn:
+        while True:
+            await asyncio.sleep(1)
+            gate = self.port.gate
+            own = Report(
+                address=self.port.own.address,
+                is_primary=gate is not None,
+                lag_bytes=self.lag_bytes,
+                trouble=self.why_not_ready() or (gate.room.refusal if gate else None),
+                failed_snapshot=None if self.has_caught_up else self._failed_snapshot,
+            )
+            for report in await self.stored.exchange_reports(own):
+                if (
+                    gate
+                    and self._snapshots
+                    and report.failed_snapshot == gate.term.head.parts.first
+                ):
+                    self._snapshots.help_standby(report.address)

@@ -14,11 +14,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv6Address, ip_address
+from math import inf
 from typing import Any
 
 from typing_extensions import override
 
 from multipaxos.trace import printable
+from multipaxos.valkey.errors import HOW_TO_MAKE_ROOM
 from multipaxos.valkey.primary import Gate
 from multipaxos.valkey.records import Head, Primary
 from multipaxos.valkey.replication import connect_to
@@ -33,6 +35,10 @@ BUSY = re.compile(
     rb"(-(BUSY \w+ is busy running a script|UNKILLABLE Sorry the script already)[\w .]*\r\n)+"
 )
 """Valkey's errors during a long script. They show no data."""
+NO_REPLICAS = b"-NOREPLICAS Not enough good replicas to write.\r\n"
+"""Valkey's error while the keeper makes it refuse all writes."""
+NO_ROOM = b"-OOM the cluster has no room even for a deletion: %b\r\n" % HOW_TO_MAKE_ROOM.encode()
+TOO_MANY = b"-ERR max number of clients reached\r\n"
 DENIED = (
     b"-DENIED Valkey is in protected mode and its default user has no password, so only clients on "
     b"the primary's host may connect. Set requirepass in the file of --valkey-config.\r\n"
@@ -129,6 +135,11 @@ class Client(End):
     @override
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
+        if len(self.port.clients) >= self.port.clients_max:
+            transport.write(TOO_MANY)
+            transport.close()
+            return
+        self.requests.host = (transport.get_extra_info("peername") or ["127.0.0.1"])[0]
         self.port.clients.add(self)
         self.port.on_accept(transport.get_extra_info("socket"))
         self._joining = asyncio.create_task(self.port.connect(self))
@@ -142,7 +153,7 @@ class Client(End):
         elif self.gate is None:
             self.other.write(data)
         else:
-            self.other.write(self.requests.filter(data))
+            self.other.write(self.requests.filter(data, is_full=self.gate.room.is_full))
             if self.gate.is_congested:
                 self.pause("congested")
                 self.gate.when_clear(partial(self.resume, "congested"))
@@ -202,6 +213,8 @@ class ToValkey(End):
             # Nothing passes the gate during a script, but a client must learn of it, and kill it.
             self._client.write(data)
             return
+        if self._gate.room.is_full and not data.replace(NO_REPLICAS, b""):
+            data = data.replace(NO_REPLICAS, NO_ROOM)
         self._gate.hold(self._deliver, data)
         self._held_bytes += len(data)
         if self._held_bytes > HELD_BYTES_MAX:
@@ -241,6 +254,8 @@ class Port:
         """
         self.on_accept = on_accept
         self.clients: set[Client] = set()
+        self.clients_max: float = inf
+        """More clients would leave the keeper no open files for its own work."""
         self.head: Head | None = None
         self.has_primary = False
         """Whether the head names a primary that has shown lately that it lives."""
@@ -249,20 +264,25 @@ class Port:
         self.trouble = ""
         """Why the last attempt to reach the primary has failed; empty if it has succeeded."""
         self.counts = Counter[str]()
-        self._own, self._trust, self._timeout_seconds = own, trust, timeout_seconds
+        self.own, self._trust, self.timeout_seconds = own, trust, timeout_seconds
 
     @property
     def other_primary(self) -> Primary | None:
         """The primary, if one lives and has another address than ours."""
-        primary, own = self.has_primary and self.head and self.head.primary, self._own
+        primary, own = self.has_primary and self.head and self.head.primary, self.own
         if not primary or (own.host, own.port) == (primary.host, primary.port):
             return None
         return primary
 
-    @property
-    def is_failing(self) -> bool:
-        """Whether clients wait because the primary cannot be reached."""
-        return bool(self.trouble) and any(client.other is None for client in self.clients)
+    def why_not_serving(self) -> str | None:
+        """Return why new clients must wait; None if they need not."""
+        if self.gate is None and not self.has_primary:
+            return "there is no primary"
+        if self.gate is None and self.other_primary is None:
+            return "the primary has advertised the same address as this keeper"
+        if self.trouble and any(client.other is None for client in self.clients):
+            return f"it cannot reach {'its Valkey' if self.gate else 'the primary'}: {self.trouble}"
+        return None
 
     def follow(self, head: Head | None, *, has_primary: bool) -> None:
         """Take the *head* that was just read. Unless we are the primary, it says who is."""
@@ -294,12 +314,12 @@ class Port:
     async def connect(self, client: Client) -> None:
         """Join *client* to the primary, or refuse it."""
         try:
-            async with asyncio.timeout(self._timeout_seconds):
+            async with asyncio.timeout(self.timeout_seconds):
                 while not await self._try_to_connect(client):
                     await asyncio.sleep(REDIAL_SECONDS)
         except TimeoutError:
             self.counts["timeouts"] += 1
-            said = f"no primary was reached in {self._timeout_seconds:g} s"
+            said = f"no primary was reached in {self.timeout_seconds:g} s"
             said += f": {printable(self.trouble)}" if self.trouble else ""
             client.refuse(f"-CLUSTERDOWN not done: {said}\r\n".encode())
 

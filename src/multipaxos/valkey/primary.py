@@ -17,28 +17,31 @@ Why that is safe:
 The log counts only up to offsets that Valkey has reported, so it never ends within a transaction or
 a script. No step depends on a clock: timeouts only decide when a standby tries to take over.
 
+Two exceptions have arguments of their own. An optional lease (``term``) confirms a read by the
+clock. And while the cluster has no room at all, expired keys are not logged (``room``).
+
 This is the output commit of Remus (Cully et al., NSDI 2008). docs/valkey.md lists the changes that
 Valkey does not replicate, and that the argument therefore does not cover.
 """
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from typing import NoReturn, TypeAlias
 
-from msgspec.structs import replace
-
-from multipaxos.valkey.child import Valkey
-from multipaxos.valkey.errors import KeeperError
+from multipaxos.valkey.control import Valkey
+from multipaxos.valkey.errors import FullError, KeeperError
 from multipaxos.valkey.records import CHUNK_BYTES
 from multipaxos.valkey.replication import Stream
-from multipaxos.valkey.stored_log import Term
+from multipaxos.valkey.room import Room
 from multipaxos.valkey.tasks import until_one_ends
+from multipaxos.valkey.term import Term
 
 BEAT_SECONDS = 0.3
 """The primary writes at least this often, so that the standbys know that it lives."""
 UNLOGGED_BYTES_MAX = 4 * 2**20
 """While the log lags further behind Valkey than this, no requests are read from clients."""
+PAUSED_BYTES_MAX = 256 * 2**20
+"""The most of the stream that is kept while the log pauses."""
 CROWD, GATHER_SECONDS = 8, 0.005
 """While this many clients are busy, an append waits up to this long for the rest of them."""
 QUIET_SECONDS = 0.05
@@ -51,24 +54,27 @@ Held: TypeAlias = list[tuple[Callable[[bytes], None], bytes]]
 class Gate:
     """Stands between Valkey and the clients for one *term*. Nothing passes once that has ended."""
 
-    def __init__(self, term: Term, valkey: Valkey, stream: Stream) -> None:
+    def __init__(self, term: Term, valkey: Valkey, stream: Stream, room: Room) -> None:
         """Log the *stream* of *valkey*, which must begin where the log of *term* ends."""
-        self.term, self.valkey, self.stream = term, valkey, stream
+        self.term, self.valkey, self.stream, self.room = term, valkey, stream, room
         self._held: Held = []
         self._waiting: list[Callable[[], None]] = []
         """What to call when the log has caught up."""
         self._has_work = asyncio.Event()
+        self._awaited = 0
+        """How many outputs must be held before they are work."""
         self._is_idle = True
 
     @property
     def is_congested(self) -> bool:
         """Whether clients must wait before they send more."""
-        return len(self.stream) > UNLOGGED_BYTES_MAX
+        return len(self.stream) > UNLOGGED_BYTES_MAX and self.room.pauses_at is None
 
     def hold(self, deliver: Callable[[bytes], None], output: bytes) -> None:
         """Call *deliver* with Valkey's *output* once that is safe, or never."""
         self._held.append((deliver, output))
-        self._has_work.set()
+        if len(self._held) >= self._awaited:
+            self._has_work.set()
 
     def when_clear(self, resume: Callable[[], None]) -> None:
         """Call *resume* once the gate is no longer congested."""
@@ -90,14 +96,14 @@ class Gate:
         expected = 0
         while True:
             await self._has_work.wait()
-            if expected >= CROWD:
+            if expected >= CROWD and len(self._held) < expected:
                 await self._gather(expected)
             self._has_work.clear()
             held, self._held, self._is_idle = self._held, [], False
-            await self._make_safe(held)
+            has_asked = await self._make_safe(held)
             for deliver, output in held:
                 deliver(output)
-            self._is_idle, expected = True, len(held) + len(self._held)
+            self._is_idle, expected = True, len(held) + len(self._held) if has_asked else 0
             self._admit_waiting()
 
     async def _gather(self, count: int) -> None:
@@ -106,24 +112,33 @@ class Gate:
 
         Otherwise they would form two groups that take turns, and need twice as many appends.
         """
-        with suppress(TimeoutError):
-            async with asyncio.timeout(GATHER_SECONDS):
-                while len(self._held) < count:
-                    self._has_work.clear()
-                    await self._has_work.wait()
+        self._awaited = count
+        self._has_work.clear()
+        timer = asyncio.get_running_loop().call_later(GATHER_SECONDS, self._has_work.set)
+        await self._has_work.wait()
+        timer.cancel()
+        self._awaited = 0
 
-    async def _make_safe(self, held: Held) -> None:
-        """Do steps 1 and 2 of the argument."""
+    async def _make_safe(self, held: Held) -> bool:
+        """Do steps 1 and 2 of the argument. Tell whether such outputs need the cluster."""
         end = await self.valkey.offset()
         offset = self.term.head.offset
         if end < offset:
             raise KeeperError("Valkey's replication offset has gone back")
+        if end > offset and self.room.is_full:
+            await self.room.check_nothing_evicted()
+        if self.room.pauses_at is not None:
+            end = min(end, max(offset, self.room.pauses_at))
+            if len(self.stream) > PAUSED_BYTES_MAX:
+                raise FullError
+        needs_cluster = end > offset or not self.term.uses_lease
         if end == offset and held:
             await self.term.confirm()
         while offset < end:
             chunk = await self.stream.take(min(end - offset, CHUNK_BYTES))
             offset += len(chunk)
             await self.term.append(chunk, end=end if offset == end else None)
+        return needs_cluster
 
     def _admit_waiting(self) -> None:
         if self.is_congested:
@@ -154,9 +169,7 @@ class Gate:
         """Tell the other keepers of the two settings that they need, when a client changes them."""
         while True:
             await asyncio.sleep(BEAT_SECONDS)
-            head = self.term.head
-            assert head.primary is not None
-            primary = replace(head.primary, is_protected=await self.valkey.is_protected())
+            await self.valkey.ping_outside_replicas()
+            is_protected = await self.valkey.is_protected()
             notifications = await self.valkey.changed_notifications()
-            if (primary, notifications) != (head.primary, head.notifications):
-                await self.term.announce(primary=primary, notifications=notifications)
+            await self.term.share(is_protected=is_protected, notifications=notifications)

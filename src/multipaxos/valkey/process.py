@@ -8,6 +8,7 @@ import signal
 import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import ip_address
 from typing import Any, NoReturn
 
@@ -30,7 +31,9 @@ from multipaxos.runtime.peers.listening import BACKLOG, listen_tcp, why_not_list
 from multipaxos.runtime.peers.resolver import look_up_own
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.trace import printable
-from multipaxos.valkey.keeper import Keeper, Launch
+from multipaxos.valkey.access import OBEYED_WITH_TLS, restrict_tls
+from multipaxos.valkey.child import Launch, with_valkey
+from multipaxos.valkey.keeper import Keeper
 from multipaxos.valkey.port import Client, Port
 from multipaxos.valkey.readings import KeeperReadings
 from multipaxos.valkey.records import Primary
@@ -47,6 +50,11 @@ class KeeperOptions:
     name: str
     connect: Callable[[], Awaitable[AsyncValue]]
     """Reads the configuration and the password again, and connects to the cluster."""
+    has_new_servers: Callable[[], bool]
+    """Tells whether the configuration lists other servers than at the last *connect*."""
+    command: str
+    """The command line that names this Valkey and its settings, for the advice in messages."""
+    uses_lease: bool
     launch: Launch | None
     """None if this keeper only passes clients on."""
     listen: Address
@@ -88,19 +96,23 @@ class KeeperProcess:
         """Read the certificates, or raise ConfigError."""
         self._options, self._log = options, log
         host, port = options.advertised.endpoint
-        self._own = Primary(host=host, port=port, uses_tls=options.certificate is not None)
+        own = Primary(host=host, port=port, uses_tls=options.certificate is not None)
         self._tls = None if options.certificate is None else _server_context(options.certificate)
+        if self._tls and options.launch:
+            restrict_tls(self._tls, options.launch.settings)
         # Twisted's parts of the proxy are reused here. They run on asyncio's loop.
         self._reactor: Any = AsyncioSelectorReactor(asyncio.get_running_loop())
         self._keepalive = Keepalive(self._reactor, log.alert)
         self._port = Port(
-            self._own,
+            own,
             trust=RenewedContext(options.trusted).current,
             on_accept=self._keepalive.add,
             timeout_seconds=options.timeout_seconds,
         )
         stored = StoredLog(options.connect, options.name, log)
-        self._keeper = Keeper(stored, self._port, log, options.timeout_seconds)
+        self._keeper = Keeper(
+            stored, self._port, log, command=options.command, uses_lease=options.uses_lease
+        )
         self._manager = ServiceManager(os.environ, os.getpid(), LOGGER.warning)
 
     async def run(self) -> None:
@@ -114,9 +126,14 @@ class KeeperProcess:
         self._log_start(server)
         self._manager.follow_proxy(keeper.why_not_ready, self._reactor)
         gc.freeze()
-        work = [self._until_stopped(server), keeper.watch_primary(), self._renew_certificate()]
+        work = [
+            self._until_stopped(server),
+            keeper.watch_primary(),
+            self._renew_certificate(),
+            self._follow_servers(),
+        ]
         if options.launch is not None:
-            work.append(keeper.keep(options.launch, self._own))
+            work.append(keeper.keep(partial(with_valkey, options.launch, keeper.live, self._relay)))
         try:
             await until_one_ends(*work)
         finally:
@@ -146,12 +163,28 @@ class KeeperProcess:
             text += f" and version {launch.program.version} of {launch.program.path}"
         log.note("start", text, address=address, release=release())
         for name, reason in launch.settings.ignored.items() if launch else ():
-            log.note("overridden", f"ignores the setting {name}, because {reason}", setting=name)
+            if not (self._tls and name in OBEYED_WITH_TLS):
+                log.note(
+                    "overridden", f"ignores the setting {name}, because {reason}", setting=name
+                )
+        if launch and launch.program.defect:
+            log.alert("defect", launch.program.defect)
         if not (self._tls or ip_address(server.sockets[0].getsockname()[0]).is_loopback):
             log.alert("exposed", "takes passwords and data from other hosts without TLS")
         # Each client takes two connections.
         if (allowed := allowed_connections(2 * CONNECTIONS_MAX) // 2) < CONNECTIONS_MAX:
             log.alert("files", f"can take only {allowed} clients: raise the limit of open files")
+            self._port.clients_max = allowed
+
+    def _relay(self, said: str) -> None:
+        self._log.note("valkey", f"Valkey says: {said}")
+
+    async def _follow_servers(self) -> NoReturn:
+        while True:
+            await asyncio.sleep(REREAD_SECONDS)
+            if self._options.has_new_servers():
+                self._log.note("reloaded", "has new addresses of the servers")
+                await self._keeper.stored.close()
 
     async def _until_stopped(self, server: asyncio.Server) -> None:
         is_stopped = asyncio.Event()
@@ -164,7 +197,7 @@ class KeeperProcess:
         await is_stopped.wait()
         self._manager.stop()
         server.close()
-        await self._keeper.drain()
+        await self._keeper.stop()
 
     async def _renew_certificate(self) -> NoReturn:
         files = self._options.certificate

@@ -18,6 +18,7 @@ COUNTERS = {
     "terms": "How often it has become the primary.",
     "snapshots": "Snapshots that it has stored.",
     "failed_snapshots": "Snapshots that it could not store.",
+    "deletions": "How often it has found some of its keys deleted, and stored the data again.",
     "timeouts": "Clients for which no primary was reached.",
     "denied": "Clients from other hosts that protected mode has refused.",
 }
@@ -48,13 +49,22 @@ class KeeperReadings(Collector):
         counts, gate, head = keeper.counts + port.counts, port.gate, port.head or Head()
         for name, text in COUNTERS.items():
             yield self._counter(f"valkey_{name}", text, ["name"], {(self._name,): counts[name]})
-        is_standby = keeper.standby is not None and keeper.standby.is_ready and gate is None
-        is_full = keeper.snapshots is not None and keeper.snapshots.is_full
+        is_standby = keeper.has_caught_up and not keeper.is_frozen and gate is None
+        is_full = gate is not None and gate.room.is_full
+        room = max(0, min(gate.room.free_bytes, gate.room.space.free_bytes)) if gate else 0
+        lag = (
+            head.snapshot_cost + head.log_cost
+            if keeper.standby and keeper.lag_bytes is None
+            else keeper.lag_bytes or 0
+        )
         for name, text, value in (
             ("ready", "1 if /readyz succeeds.", keeper.why_not_ready() is None),
             ("primary", "1 if it is the primary.", gate is not None),
             ("standby", "1 if it could take over.", is_standby),
             ("full", "1 if it is the primary, and refuses growth for the quota.", is_full),
+            ("erased", "1 if its keys were deleted from the cluster.", bool(keeper.rescue.trouble)),
+            ("room_bytes", "At the primary, how much more of the quota it may take.", room),
+            ("lag_bytes", "At a standby, what its Valkey has yet to apply.", lag),
             ("clients", "Open connections of clients.", len(port.clients)),
             ("unlogged_bytes", "Writes that wait for the log.", len(gate.stream) if gate else 0),
             ("snapshot_bytes", "What the snapshot takes of the quota.", head.snapshot_cost),

@@ -6,12 +6,15 @@ replication stream since then, cut into *pieces*. The *head* says which parts an
 An *offset* is a position in the replication stream, in bytes.
 """
 
-from typing import NamedTuple, Self
+from collections.abc import Mapping
+from math import inf
+from typing import Any, NamedTuple, Self
 
 import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from multipaxos.configuration.address import Address
 from multipaxos.valkey.errors import FormatError
 
 FORMAT = 1
@@ -22,6 +25,13 @@ KEY_COST_BYTES = 200
 TERM_LENGTH = 16
 """A term's id has this many hexadecimal digits."""
 NO_TERM = "0" * TERM_LENGTH
+EMPTY_RDB = b"REDIS0009\xff" + bytes(8)
+"""The first snapshot: the version, the end mark, and the checksum that stands for none."""
+SILENCE_SECONDS = 2.0
+"""A standby takes over only when the head has not changed for this long. Leases rely on that."""
+REPORTS_MAX = 16
+QUOTA_SHARE = 0.45
+"""The share of the quota that a snapshot and its log may take."""
 
 
 class Span(Struct, frozen=True, kw_only=True):
@@ -85,6 +95,11 @@ class Primary(Struct, frozen=True, kw_only=True):
     is_protected: bool = True
     """Whether its Valkey is in protected mode and has no password, so clients must be local."""
 
+    @property
+    def address(self) -> str:
+        """Its host and port."""
+        return str(Address(host=self.host, port=self.port))
+
 
 class Head(Struct, frozen=True, kw_only=True):
     """The one key that every write compares and replaces. It never has the same value twice."""
@@ -140,6 +155,42 @@ class Piece(NamedTuple):
         return cls(terms[:TERM_LENGTH], terms[TERM_LENGTH:], value[2 * TERM_LENGTH :])
 
 
+class Report(Struct, frozen=True, kw_only=True):
+    """What a keeper tells of itself every second, for ``status`` and for the primary."""
+
+    address: str
+    is_primary: bool = False
+    lag_bytes: int | None = None
+    """How much of the log a standby has yet to apply; None while it loads the snapshot."""
+    trouble: str | None = None
+    """Why it is not ready, or which writes it refuses."""
+    failed_snapshot: int | None = None
+    """The first part of the snapshot that it could not load, or whose log it could not apply."""
+
+
+class Space(NamedTuple):
+    """The limit on the cluster's state, by its quota and a server's memory, and its size."""
+
+    limit_bytes: float = inf
+    used_bytes: int = 0
+
+    @classmethod
+    def of(cls, status: Mapping[str, Any]) -> Self:
+        """Read a server's *status*. One of release 0.8.0 tells only the quota."""
+        quota = (status.get("rules") or {}).get("quota_mib", 0) * 2**20 or inf
+        limit = min(quota, status.get("memory_for_state_bytes", inf))
+        return cls(limit, status.get("quota_used_bytes", 0))
+
+    @property
+    def free_bytes(self) -> float:
+        """By how much the state may grow, without the reserve."""
+        return self.limit_bytes - self.used_bytes
+
+    def share_left(self, head: Head) -> float:
+        """Return how much more the Valkey with this *head* may store; negative if it has more."""
+        return QUOTA_SHARE * self.limit_bytes - head.snapshot_cost - head.log_cost
+
+
 class Keys:
     """The keys of the Valkey called *name*."""
 
@@ -147,6 +198,9 @@ class Keys:
         self.prefix = f"valkey/{name}/".encode()
         self.head = self.prefix + b"head"
         self.probe = self.prefix + b"probe"
+        self.spare = self.prefix + b"spare"
+        self.erased = self.prefix + b"erased"
+        self.reports = [b"%bkeeper/%d" % (self.prefix, slot) for slot in range(REPORTS_MAX)]
 
     def piece(self, number: int) -> bytes:
         """Return the key of a piece of the log."""
@@ -166,6 +220,19 @@ class _Versioned(Struct):
 def cost_of(size: int, *, keys: int) -> int:
     """Return what *size* bytes in some *keys* count towards the quota, if the bytes are binary."""
     return size * 4 // 3 + keys * KEY_COST_BYTES
+
+
+def cost_of_file(size: int) -> int:
+    """Return what a snapshot of *size* bytes counts towards the quota, at most."""
+    return cost_of(size, keys=size // CHUNK_BYTES + 1)
+
+
+def decode_report(value: bytes | None) -> Report | None:
+    """Return the report in *value*, if there is one."""
+    try:
+        return msgspec.json.decode(value or b"", type=Report)
+    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None
 
 
 def encode_head(head: Head | None) -> bytes | None:

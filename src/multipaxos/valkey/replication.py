@@ -12,7 +12,7 @@ import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, NoReturn, Self
+from typing import IO, Any, NamedTuple, NoReturn, Self
 
 import hiredis
 
@@ -113,6 +113,20 @@ class Stream:
         self._link.send("REPLCONF", "ACK", self._received)
 
 
+class RdbFile(NamedTuple):
+    """The first *size* bytes of an open *file*."""
+
+    file: IO[bytes]
+    size: int
+
+    async def parts(self) -> AsyncIterator[bytes]:
+        """Yield the file."""
+        self.file.seek(0)
+        for start in range(0, self.size, CHUNK_BYTES):
+            yield self.file.read(min(CHUNK_BYTES, self.size - start))
+            await asyncio.sleep(0)
+
+
 class Dump:
     """An RDB file of *size* bytes that Valkey is sending, with all writes before *offset*."""
 
@@ -132,12 +146,14 @@ class Dump:
             raise
         return cls(link, size=int(size[1:]), offset=int(offset))
 
-    async def parts(self) -> AsyncIterator[bytes]:
-        """Yield the file."""
+    async def save(self, file: IO[bytes]) -> RdbFile:
+        """Write it into the empty *file*."""
         for start in range(0, self.size, CHUNK_BYTES):
             with link_errors():
                 part = await self._link.reader.readexactly(min(CHUNK_BYTES, self.size - start))
-            yield part
+            file.write(part)
+        file.flush()
+        return RdbFile(file, self.size)
 
     async def aclose(self) -> None:
         """End the connection."""

@@ -13,7 +13,9 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from multipaxos.valkey.settings import FIXED, REASONS, USER
+from multipaxos.valkey.control import SILENCE_SECONDS_MAX
+from multipaxos.valkey.room import NO_EVICTION
+from multipaxos.valkey.settings import FIXED, REASONS, SOCKET, USER
 
 LOOKAHEAD_BYTES = 64 * 1024
 """How much of a command is held to judge it. Valkey has the same limit for an inline command."""
@@ -40,7 +42,9 @@ GREETINGS = {
 """What a client sends to connect and to stop a script. The replies show no data."""
 
 _WITH_SUBCOMMANDS = {b"ACL", b"CLIENT", b"CONFIG", b"FUNCTION", b"SCRIPT"}
-_JUDGED = _WITH_SUBCOMMANDS | {name for name, *_ in REFUSED}
+_JUDGED = _WITH_SUBCOMMANDS | {b"REPLCONF"} | {name for name, *_ in REFUSED}
+_OF_REPLICAS = (b"listening-port", b"rdb-only")
+"""With one of these options of REPLCONF, a client begins to be a replica."""
 _ARRAY = re.compile(rb"\*(-?\d{1,18})\r\n")
 _BULK = re.compile(rb"\$(\d{1,18})\r\n")
 
@@ -62,6 +66,9 @@ class Requests:
     def __init__(self) -> None:
         self.has_only_greeted = True
         """Whether all commands so far are GREETINGS."""
+        self.host = "127.0.0.1"
+        """The client's address."""
+        self._is_full = False
         self._rest = b""
         """What has arrived, and cannot be judged yet."""
         self._words_left = 0
@@ -70,11 +77,11 @@ class Requests:
         """How much of the present word has yet to arrive."""
         self._is_broken = False
 
-    def filter(self, received: bytes) -> bytes:
+    def filter(self, received: bytes, *, is_full: bool = False) -> bytes:
         """Take the bytes that were *received*, and return those to send to Valkey."""
         if self._is_broken:
             return b""
-        text = self._rest + received
+        text, self._is_full = self._rest + received, is_full
         passed, start, at = [], 0, self._bytes_left
         try:
             while at < len(text):
@@ -101,7 +108,7 @@ class Requests:
         if text[at] != ord("*"):
             end = _line_end(text, at)
             refusal = self._judge(_inline_words(text[at:end]), is_whole=True)
-            return end, refusal and b"*1\r\n$%d\r\n%b\r\n" % (len(refusal), refusal)
+            return end, refusal and _begun(1, refusal)
         count, at = _header(_ARRAY, text, at)
         if count <= 0:
             return at, b""
@@ -113,10 +120,14 @@ class Requests:
         if name in _JUDGED:
             words = _first_words(text, at, count)
             refusal = self._judge(words, is_whole=len(words) == count)
+            if name == b"REPLCONF" and b"".join(words[1:2]).lower() in _OF_REPLICAS:
+                # Otherwise INFO would give the path of Valkey's socket as the replica's address.
+                self._words_left = count - 1
+                return end, _begun(count + 2, name, b"ip-address", self.host.encode())
         elif self.has_only_greeted:
             self._judge([name], is_whole=False)
         self._words_left = count - 1
-        return end, refusal and b"*%d\r\n$%d\r\n%b\r\n" % (count, len(refusal), refusal)
+        return end, refusal and _begun(count, refusal)
 
     def _judge(self, words: Sequence[bytes], *, is_whole: bool) -> bytes:
         """Return the name that refuses the command with these first *words*; empty to allow it."""
@@ -125,26 +136,62 @@ class Requests:
         length = 2 if words[0].upper() in _WITH_SUBCOMMANDS else 1
         command = tuple(word.upper() for word in words[:length])
         self.has_only_greeted &= command in GREETINGS
-        reason = why_refused(command, words[length:], is_whole=is_whole)
+        arguments = [word.decode(errors="replace").lower() for word in words[length:]]
+        if command != (b"CONFIG", b"SET"):
+            reason = _why_refused(command, arguments)
+        elif not (reason := _why_not_set(arguments, is_full=self._is_full)) and not is_whole:
+            reason = "it is too long to be checked"
         return b"%b is refused: %b" % (b" ".join(command), reason.encode()) if reason else b""
 
 
-def why_refused(command: tuple[bytes, ...], arguments: Sequence[bytes], *, is_whole: bool) -> str:
-    """Return why *command* with these first *arguments* is refused; empty if it is allowed."""
-    words = [word.decode(errors="replace").lower() for word in arguments]
+def _why_not_set(words: Sequence[str], *, is_full: bool) -> str:
+    for name, value in zip(words[::2], words[1::2], strict=False):
+        if name in REASONS and value != FIXED.get(name):
+            return f"{name} is fixed, because {REASONS[name]}"
+        if name == "client-output-buffer-limit" and re.search("replica|slave", value):
+            return f"the limit for replicas is fixed, because {_REPLICATES}"
+        if is_full and name in NO_EVICTION:
+            return (
+                f"{name} is fixed while the cluster is full; first delete keys, or raise its quota"
+            )
+    return ""
+
+
+def _why_refused(command: tuple[bytes, ...], words: Sequence[str]) -> str:
+    """Return why *command* with these first arguments is refused; empty if it is allowed."""
     match command:
-        case (b"CONFIG", b"SET"):
-            for name, value in zip(words[::2], words[1::2], strict=False):
-                if name in REASONS and value != FIXED.get(name):
-                    return f"{name} is fixed, because {REASONS[name]}"
-                if name == "client-output-buffer-limit" and re.search("replica|slave", value):
-                    return f"the limit for replicas is fixed, because {_REPLICATES}"
-            return "" if is_whole else "it is too long to be checked"
         case (b"CLIENT", b"KILL") if {"replica", "slave", USER} & {*words}:
             return "multipaxos needs that connection"
+        case (b"CLIENT", b"KILL") if _kills_any_kind(words):
+            return "it could end the connections of multipaxos; name an ID, a USER or a TYPE"
+        case (b"CLIENT", b"PAUSE") if _pauses_too_long(words):
+            return (
+                f"a Valkey that is silent for {SILENCE_SECONDS_MAX} s is replaced; pause with WRITE"
+            )
+        case (b"SCRIPT", b"DEBUG") if "sync" in words:
+            return "no reply could pass while the script waits; use SCRIPT DEBUG YES"
         case (b"ACL", b"SETUSER" | b"DELUSER") if USER in words:
             return "multipaxos needs that user"
     return REFUSED.get(command, "")
+
+
+def _kills_any_kind(words: Sequence[str]) -> bool:
+    """Tell whether the filters of CLIENT KILL may match the keeper. All share one address."""
+    filters = {*words[::2]}
+    if filters & {"id", "user", "type", "name", "lib-name", "lib-ver", "capa"}:
+        return False
+    is_by_address = len(words) <= 1 or bool(filters & {"addr", "laddr"})
+    return not is_by_address or any(SOCKET in word for word in words)
+
+
+def _pauses_too_long(words: Sequence[str]) -> bool:
+    is_number = bool(words) and re.fullmatch(r"[0-9]{1,19}", words[0]) is not None
+    return is_number and "write" not in words and int(words[0]) >= 1000 * SILENCE_SECONDS_MAX
+
+
+def _begun(count: int, *words: bytes) -> bytes:
+    """Return the beginning of a command that has *count* words in all."""
+    return b"*%d\r\n" % count + b"".join(b"$%d\r\n%b\r\n" % (len(one), one) for one in words)
 
 
 def _header(pattern: re.Pattern[bytes], text: bytes, at: int) -> tuple[int, int]:

@@ -1,21 +1,26 @@
 """Makes Valkey's configuration from the user's file, with the settings that the keeper needs."""
 
-import glob
 import hashlib
-import shlex
+import os
+import re
+import secrets
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from multipaxos.configuration.address import ConfigError
-from multipaxos.text_file import decoded
+from multipaxos.valkey.config_file import Directive, directives_in, matches, quoted, users_in
 
 USER = "multipaxos-keeper"
 """The user as which the keeper logs in at its Valkey."""
+SOCKET = "valkey.sock"
 FOREVER_SECONDS = 2_000_000
 """Longer than anything waits. Valkey counts it in milliseconds, which must fit into 32 bits."""
-INCLUDE_DEPTH_MAX = 10
+PING_PERIOD, NO_PINGS = "repl-ping-replica-period", str(FOREVER_SECONDS // 2)
 NEEDED_COMMANDS = ("acl", "auth", "client", "config", "psync", "replconf", "replicaof", "role")
+PROPAGATED_COMMANDS = """del unlink set pexpireat persist select multi exec ping lpop rpop lmove
+    rpoplpush srem zpopmin zpopmax hset hsetex hdel hpexpireat hpersist xclaim xgroup xdel xack
+    xtrim xsetid xidmprecord""".split()  # noqa: SIM905 - a list would take a line for each
+"""Valkey writes these names into its replication stream, even if the commands were renamed."""
 
 _OWNED: dict[str, dict[str, object]] = {
     "clients connect through multipaxos": {
@@ -24,6 +29,15 @@ _OWNED: dict[str, dict[str, object]] = {
         **dict.fromkeys(("bind", "bind-source-addr", "unixsocket", "unixsocketgroup")),
         **dict.fromkeys(("tls-port", "tls-replication", "rdma-port", "cluster-enabled")),
     },
+    "multipaxos takes the TLS connections, with --certificate": dict.fromkeys(
+        (
+            "tls-auth-clients",
+            "tls-auth-clients-user",
+            "tls-protocols",
+            "tls-ciphers",
+            "tls-ciphersuites",
+        )
+    ),
     "the data is kept in the cluster": {
         "save": "",
         "appendonly": "no",
@@ -34,7 +48,7 @@ _OWNED: dict[str, dict[str, object]] = {
         # Without a backlog, a write would not advance the replication offset.
         "repl-backlog-ttl": 0,
         "repl-timeout": FOREVER_SECONDS,
-        "repl-ping-replica-period": FOREVER_SECONDS // 2,
+        PING_PERIOD: NO_PINGS,
         "repl-diskless-sync": "no",
         # A replica would otherwise skip a write that it cannot apply.
         "propagation-error-behavior": "panic",
@@ -42,6 +56,8 @@ _OWNED: dict[str, dict[str, object]] = {
         **dict.fromkeys(("replicaof", "slaveof", "repl-ping-slave-period")),
         **dict.fromkeys(("masterauth", "masteruser", "primaryauth", "primaryuser")),
         **dict.fromkeys(("min-replicas-to-write", "min-slaves-to-write")),
+        "min-replicas-max-lag": 10,
+        "min-slaves-max-lag": None,
         **dict.fromkeys(("replica-ignore-maxmemory", "slave-ignore-maxmemory")),
         **dict.fromkeys(("dual-channel-replication-enabled", "import-mode")),
     },
@@ -60,111 +76,130 @@ REASONS = {name: reason for reason, names in _OWNED.items() for name in names}
 FIXED = {name: str(to) for names in _OWNED.values() for name, to in names.items() if to is not None}
 """The values that the keeper gives to them."""
 
+_WITHOUT_EFFECT = {
+    r"tls-.*": "multipaxos takes the TLS connections, with --certificate",
+    r"tcp-keepalive|socket-mark-id|mptcp|rdma-.*": "clients connect through multipaxos",
+    r"(replica|slave)-(read-only|serve-stale-data|priority|announce.*)": "only the primary serves",
+    r"shutdown-on-sig(int|term)": "multipaxos stops Valkey",
+}
+"""More settings that the keeper leaves out, as patterns. A client may set them, to no effect."""
+_DEFAULTS = (
+    "loglevel warning",
+    "repl-backlog-size 64kb",  # It counts towards maxmemory, and we never ask for it.
+    "crash-memcheck-enabled no",  # It would keep a crashed Valkey from ending for minutes.
+)
+
 
 @dataclass(kw_only=True)
 class Settings:
-    """The user's configuration, as Valkey's directives."""
+    """The user's configuration."""
 
-    lines: list[str] = field(default_factory=list)
+    given: list[Directive] = field(default_factory=list)
+    """All its directives, with those of the included files in their place."""
+    passed: list[Directive] = field(default_factory=list)
+    """The directives that Valkey gets."""
     ignored: dict[str, str] = field(default_factory=dict)
     """The user's settings that are overridden, each with the reason."""
     directory: Path = field(default_factory=Path.cwd)
     """What the file's relative paths refer to: as in Valkey, its ``dir`` or the current one."""
+    info_command: str = "INFO"
+    """The name under which the keeper can call INFO."""
+
+    def last(self, name: str) -> Directive | None:
+        """Return the user's directive that counts for the setting *name*."""
+        return next((one for one in reversed(self.given) if one.name == name), None)
 
     def text(self, *, socket: Path, password: str) -> str:
         """Return the whole configuration of a Valkey at which the keeper has this *password*."""
         digest = hashlib.sha256(password.encode()).hexdigest()
         lines = [
-            "loglevel warning",
-            "repl-backlog-size 64kb",  # It counts towards maxmemory, and we never ask for it.
-            *self.lines,
-            *(f"{name} {_quoted(value)}" for name, value in FIXED.items()),
+            *_DEFAULTS,
+            *(directive.text() for directive in self.passed),
+            *(f"{name} {quoted(value)}" for name, value in FIXED.items()),
             "client-output-buffer-limit replica 0 0 0",
-            f"unixsocket {_quoted(socket)}",
+            f"unixsocket {quoted(socket)}",
             f"user {USER} on #{digest} ~* &* +@all",
         ]
         return "\n".join(lines) + "\n"
+
+    def retold(self, said: str) -> str:
+        """Return a line that Valkey has *said*, with the user's file in it, and no password."""
+        if said.startswith("Reading the configuration file, at line"):
+            return ""  # That number is not the user's, and the next line quotes the directive.
+        if found := re.search(r">>> '(.*)'|Unused Module Configuration: (\S+)", said):
+            return self._place_of(found[1] or found[2] or "")
+        found = re.search(r"user declaration '(.*)':", said) or re.search(
+            r"ACL rule '(.*)' for the user", said
+        )
+        if found is None:
+            return said
+        # A mistyped rule may be a password, unless it is about commands or keys.
+        rule, is_public = found[1], found[1].startswith(("+", "-", "~", "%", "&"))
+        places = [one.place for one in self.passed if one.name == "user" and rule in one.arguments]
+        return ": ".join([*places[:1], said if is_public else said.replace(f"'{rule}'", "'...'")])
+
+    def _place_of(self, text: str) -> str:
+        same = [one for one in self.passed if one.text() == text]
+        for one in same or [one for one in self.passed if one.name == text.partition(" ")[0]]:
+            value = " ".join(one.arguments)
+            shown = value if re.fullmatch(r"\d+[kmg]b?|yes|no", value) else "..."
+            return f"{one.place}: {one.name} {shown}" if value else f"{one.place}:"
+        return "a line of the configuration is wrong:"
 
 
 def read_settings(path: Path | None) -> Settings:
     """Read the file at *path* and those that it names. Raises ConfigError."""
     settings = Settings()
     if path is not None:
-        _add_file(settings, path, depth=0)
+        settings.given += _with_includes(settings, path, depth=0)
+    # Valkey takes users from an aclfile or from its configuration, where ours is, not from both.
+    if (aclfile := settings.last("aclfile")) and aclfile.value:
+        settings.given += users_in(_existing(settings.directory / aclfile.value, aclfile))
+    for directive in settings.given:
+        if reason := _why_ignored(directive.name):
+            settings.ignored[directive.name] = reason
+        elif directive.name != "aclfile":
+            settings.passed.append(_translated(settings, directive))
     return settings
 
 
-def _add_file(settings: Settings, path: Path, *, depth: int) -> None:
-    if depth > INCLUDE_DEPTH_MAX:
-        raise ConfigError(f"{path} includes itself")
-    for place, line in _lines_of(path):
-        name = line.split()[0].strip("\"'").lower()
-        if name in REASONS:
-            settings.ignored[name] = REASONS[name]
-        if name == "dir":
-            settings.directory /= _arguments(line, place)[0]
-        elif name == "include":
-            for included in _matches(settings.directory, _arguments(line, place)[0]):
-                _add_file(settings, included, depth=depth + 1)
-        elif name not in REASONS:
-            settings.lines += _translated(name, line, place, settings.directory)
+def _with_includes(settings: Settings, path: Path, *, depth: int) -> Iterator[Directive]:
+    for directive in directives_in(path, depth=depth):
+        if directive.name == "dir":
+            settings.directory /= directive.value
+        if directive.name == "include":
+            for included in matches(settings.directory, directive.value):
+                yield from _with_includes(settings, _existing(included, directive), depth=depth + 1)
+        else:
+            yield directive
 
 
-def _translated(name: str, line: str, place: str, directory: Path) -> list[str]:
-    """Return the directives that do what *line* does, in a Valkey with a directory of its own."""
-    if name == "aclfile":
-        # Valkey takes users from that file or from its configuration, where ours is, not from both.
-        file = _arguments(line, place)[0]
-        return [*_users_in(directory / file)] if file else []
-    if name == "loadmodule":
-        module, *options = _arguments(line, place)
-        return [" ".join([name, *map(_quoted, [directory / module, *options])])]
-    if name == "rename-command" and (old := _arguments(line, place)[0]).lower() in NEEDED_COMMANDS:
-        raise ConfigError(
-            f"{place}: multipaxos needs the command {old}. To forbid it to clients, take it from "
-            f"their users, as in 'user default on ... -{old.lower()}'"
-        )
-    return [line]
+def _existing(path: Path, named_by: Directive) -> Path:
+    if not os.access(path, os.R_OK):
+        raise named_by.refused(f"cannot read {path}")
+    return path
 
 
-def _users_in(path: Path) -> Iterator[str]:
-    for place, line in _lines_of(path):
-        if line.split()[0].lower() != "user":
-            raise ConfigError(f"{place}: each line of an aclfile must begin with 'user'")
-        yield line
+def _why_ignored(name: str) -> str | None:
+    reasons = (why for pattern, why in _WITHOUT_EFFECT.items() if re.fullmatch(pattern, name))
+    return REASONS.get(name) or next(reasons, None)
 
 
-def _lines_of(path: Path) -> Iterator[tuple[str, str]]:
-    """Yield each line that is no comment, after words that say where it is."""
-    try:
-        lines = decoded(path.read_bytes()).readlines()
-    except OSError as error:
-        raise ConfigError(f"cannot read {path}: {error.strerror}") from error
-    except UnicodeError as error:
-        raise ConfigError(f"{path} is not a text file") from error
-    for number, whole in enumerate(lines, start=1):
-        if "\0" in whole:
-            raise ConfigError(f"{path} is not a text file")
-        if (line := whole.strip()) and not line.startswith("#"):
-            yield f"{path}, line {number}", line
-
-
-def _arguments(line: str, place: str) -> list[str]:
-    try:
-        name, *arguments = shlex.split(line)
-    except ValueError as error:
-        raise ConfigError(f"{place}: a quotation mark is missing") from error
-    if not arguments:
-        raise ConfigError(f"{place}: {name} needs a value")
-    return arguments
-
-
-def _matches(directory: Path, pattern: str) -> list[Path]:
-    if not set(pattern) & set("*?["):
-        return [directory / pattern]
-    return [directory / name for name in sorted(glob.glob(pattern, root_dir=directory))]  # noqa: PTH207 - it may be absolute
-
-
-def _quoted(word: object) -> str:
-    escaped = str(word).replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
-    return f'"{escaped}"'
+def _translated(settings: Settings, directive: Directive) -> Directive:
+    """Return the directive that does the same in a Valkey under a keeper, or raise ConfigError."""
+    match directive.name, *directive.arguments:
+        case "loadmodule", module, *options:
+            return directive._replace(arguments=(str(settings.directory / module), *options))
+        case "user", name, *_ if name == USER:
+            raise directive.refused(f"multipaxos needs the user {USER} for itself")
+        case "client-output-buffer-limit", *words if {"replica", "slave"} & {*words}:
+            settings.ignored[f"{directive.name} replica"] = REASONS["replicaof"]
+        case "rename-command", old, _ if old.lower() in (*NEEDED_COMMANDS, *PROPAGATED_COMMANDS):
+            raise directive.refused(
+                f"multipaxos needs the command {old}. To forbid it to clients, take it from "
+                f"their users, as in 'user default on ... -{old.lower()}'"
+            )
+        case "rename-command", old, new if old.lower() == "info":
+            settings.info_command = new or secrets.token_hex(16)
+            return directive._replace(arguments=(old, settings.info_command))
+    return directive

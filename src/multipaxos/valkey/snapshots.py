@@ -1,138 +1,186 @@
 """
-Keeps the stored data bounded: replaces the log by new snapshots, and stops growth before the quota.
+Replaces the log by new snapshots, so that the stored data stays small and can be loaded.
 
-A write that Valkey has applied can no longer be refused. So Valkey is told to refuse growth while
-there is still room for deletions, and for one more snapshot beside the old one. That room is the
-half of the cluster's reserve that keys with an expiry may use, which is at least half the quota.
+A snapshot is due when the log is long, when its replay would be slow, when a standby has failed to
+load the data, and when somebody has deleted a key of it. It replaces the log only after a second
+Valkey has loaded it.
 """
 
 import asyncio
 from collections import Counter
 from contextlib import aclosing
 from math import inf
-from typing import NoReturn
+from tempfile import TemporaryFile
+from typing import IO, NoReturn
 
 from multipaxos.front_end.log import Log
-from multipaxos.valkey.child import Valkey
+from multipaxos.valkey.control import Valkey
 from multipaxos.valkey.errors import FullError, ValkeyError
-from multipaxos.valkey.records import CHUNK_BYTES, Snapshot, cost_of
-from multipaxos.valkey.stored_log import Term
+from multipaxos.valkey.records import CHUNK_BYTES, Snapshot, cost_of_file
+from multipaxos.valkey.room import CHECK_SECONDS, Room
+from multipaxos.valkey.stored_log import KEYS_PER_CALL
 from multipaxos.valkey.tasks import until_one_ends
+from multipaxos.valkey.term import Term
 
 LOG_BYTES_MIN = 8 * 2**20
 """A log is replaced when it is larger than its snapshot, and than this."""
-QUOTA_SHARE = 0.45
-"""The share of the quota that a snapshot and its log may take."""
+REPLAY_SECONDS_MIN = 5.0
+"""It is also replaced when its writes took longer than storing a snapshot would, and than this."""
+STORED_BYTES_PER_SECOND = 5 * 2**20
 PEAK_SHARE = 1.4
-"""The share that they may take together with the next snapshot."""
-CHECK_SECONDS = 0.05
-QUOTA_SECONDS = 1.0
-"""How often the cluster is asked for its quota."""
+"""The share of the quota that a snapshot, its log and the next snapshot may take together."""
 GRACE_SECONDS = 1.0
 """Obsolete pieces stay this long, for the standbys that have yet to read them."""
+RETRY_SECONDS_MAX = 30.0
+REQUEST_BACKOFF = 4
+"""Each snapshot for a failing standby waits this many times as long as the one before."""
+CALM_SECONDS = 300.0
+"""The waits begin anew when no standby has failed for this long."""
 
 
 class Snapshots:
-    """Watches the size of what one *term* stores."""
+    """Stores the snapshots of one *term*."""
 
-    def __init__(self, term: Term, valkey: Valkey, log: Log, counts: Counter[str]) -> None:
+    def __init__(
+        self, term: Term, valkey: Valkey, room: Room, log: Log, counts: Counter[str]
+    ) -> None:
         """Take snapshots of *valkey*, and add them to the *counts* for the metrics."""
-        self.term, self.valkey = term, valkey
-        self.is_full = False
-        """Whether Valkey refuses writes that need more memory."""
+        self._term, self._valkey, self._room = term, valkey, room
         self._log, self._counts = log, counts
-        self._quota_bytes = inf
-        self._is_oversized = False
-        """Whether the last snapshot did not fit. A short command, such as COPY, can add much."""
-        self._tried_at = -1
-        """The end of the log when the last snapshot began."""
+        self._clock = asyncio.get_running_loop().time
+        self._wanted_from: int | None = None
+        """A snapshot is due until one begins with this part, or a later one."""
+        self._replay_seconds = 0.0
+        self._unfit = -1, inf
+        """The end of the log and the cluster's free bytes, when a snapshot last did not fit."""
+        self._asked_at = self._granted_at = -inf
+        self._request_pause_seconds = 1.0
 
     @property
-    def room_bytes(self) -> float:
-        """How much more may be stored; negative if there is too much."""
-        if self.term.stored.is_at_quota or self._is_oversized:
-            return -1
-        head = self.term.head
-        return QUOTA_SHARE * self._quota_bytes - head.snapshot_cost - head.log_cost
+    def storing_seconds(self) -> float:
+        """An estimate of the time that a snapshot takes."""
+        return self._term.head.snapshot_cost / STORED_BYTES_PER_SECOND
 
-    async def prepare(self) -> None:
-        """Apply the quota, before the first client comes."""
-        await self._read_quota()
-        await self._limit_growth()
+    @property
+    def has_log(self) -> bool:
+        """Whether a new Valkey would have to replay any write."""
+        head = self._term.head
+        return head.snapshot is None or head.offset > head.snapshot.offset
 
     async def run(self) -> None:
         """Work until a KeeperError ends the term."""
-        await until_one_ends(self._renew(), self._watch_room(), self._watch_quota())
+        await until_one_ends(self._renew(), self._watch_replay_time(), self._watch_keys())
+
+    async def replace_log(self) -> None:
+        """Wait until a snapshot has all writes so far, or one has failed."""
+        end, failures = self._term.head.offset, self._counts["failed_snapshots"]
+        self._unfit = -1, inf
+        while (snapshot := self._term.head.snapshot) and snapshot.offset < end:
+            if self._counts["failed_snapshots"] > failures:
+                return
+            self._want()
+            await asyncio.sleep(CHECK_SECONDS)
+
+    def help_standby(self, address: str) -> None:
+        """Make a snapshot due, ever more rarely: the standby's own settings may be at fault."""
+        now = self._clock()
+        if now > self._asked_at + CALM_SECONDS:
+            self._request_pause_seconds = 1.0
+        self._asked_at = now
+        if now >= self._granted_at + self._request_pause_seconds and not self._is_wanted():
+            self._granted_at = now
+            self._request_pause_seconds *= REQUEST_BACKOFF
+            said = f"replaces the log, because the standby {address} has failed to apply it"
+            self._log.alert("standby failed", said, standby=address)
+            self._want()
+
+    def _want(self) -> None:
+        self._wanted_from = self._term.head.parts.end
+
+    def _is_wanted(self) -> bool:
+        return self._wanted_from is not None and self._term.head.parts.first < self._wanted_from
 
     def _is_due(self) -> bool:
-        head = self.term.head
+        head, room = self._term.head, self._room
         assert head.snapshot is not None
-        has_news = head.offset > max(head.snapshot.log_start.offset, self._tried_at)
+        offset, free_bytes = self._unfit
+        if head.offset == offset and room.space.free_bytes < free_bytes + CHUNK_BYTES:
+            return False
         # The less room there is, the more often the log must give its share back.
-        limit = min(max(head.snapshot_cost, LOG_BYTES_MIN), self.room_bytes)
-        return has_news and head.log_cost > limit
+        limit = min(max(head.snapshot_cost, LOG_BYTES_MIN), room.free_bytes)
+        is_long = head.offset > head.snapshot.log_start.offset and head.log_cost > limit
+        is_slow = self._replay_seconds > max(REPLAY_SECONDS_MIN, self.storing_seconds)
+        return is_long or (is_slow and self.has_log) or self._is_wanted()
 
     async def _renew(self) -> NoReturn:
+        pause = GRACE_SECONDS
         while True:
-            await asyncio.sleep(GRACE_SECONDS)
-            await self.term.delete_obsolete()
+            await asyncio.sleep(pause)
+            await self._term.delete_obsolete()
             while not self._is_due():
                 await asyncio.sleep(CHECK_SECONDS)
+            before = self._term.head.offset, self._room.space.free_bytes
             try:
-                await self._store_snapshot()
-            except (FullError, ValkeyError) as error:
-                self._is_oversized = isinstance(error, FullError)
-                self._counts["failed_snapshots"] += 1
-                self._log.alert("snapshot failed", f"cannot store a new snapshot: {error}")
-                await self.term.abandon_snapshot()
+                with TemporaryFile() as file:
+                    await self._store_snapshot(file)
+                self._room.is_oversized, pause = False, GRACE_SECONDS
+            except FullError as error:
+                self._room.is_oversized, self._unfit = True, before
+                await self._give_up(error)
+            except (ValkeyError, OSError) as error:
+                pause = min(2 * pause, max(RETRY_SECONDS_MAX, self.storing_seconds))
+                await self._give_up(error)
 
-    async def _store_snapshot(self) -> None:
-        term, before = self.term, self.term.head
-        async with aclosing(await self.valkey.dump()) as dump:
+    async def _give_up(self, error: Exception) -> None:
+        self._log.alert(
+            "snapshot failed", f"cannot store a new snapshot, and keeps the log: {error}"
+        )
+        await self._term.abandon_snapshot()
+        self._counts["failed_snapshots"] += 1
+
+    async def _store_snapshot(self, spool: IO[bytes]) -> None:
+        term, before, replay_seconds = self._term, self._term.head, self._replay_seconds
+        async with aclosing(await self._valkey.dump()) as dump:
             if dump.offset < before.offset:
                 # The writes between that file and the start of the new log would be lost.
                 raise ValkeyError("Valkey has offered an older file, which a client had asked for")
-            self._tried_at = before.offset
-            cost = cost_of(dump.size, keys=dump.size // CHUNK_BYTES + 1)
-            if cost + before.snapshot_cost + before.log_cost > PEAK_SHARE * self._quota_bytes:
+            cost, stored = cost_of_file(dump.size), before.snapshot_cost + before.log_cost
+            if cost > max(stored, PEAK_SHARE * self._room.space.limit_bytes - stored):
                 raise FullError(f"its {dump.size:,} bytes do not fit into the cluster's quota")
-            async for part in dump.parts():
-                await term.add_part(part)
+            file = await dump.save(spool)
+        await self._valkey.check(file)
+        async for part in file.parts():
+            await term.add_part(part)
         while term.head.offset < dump.offset:
+            if self._room.pauses_at is not None:
+                raise FullError
             await asyncio.sleep(CHECK_SECONDS)
         snapshot = Snapshot(size=dump.size, offset=dump.offset, log_start=before.end)
         await term.complete_snapshot(snapshot)
-        self._is_oversized = False
+        self._replay_seconds -= replay_seconds
         self._counts["snapshots"] += 1
         self._log.note("snapshot", f"has stored a snapshot of {dump.size:,} bytes", size=dump.size)
 
-    async def _watch_room(self) -> NoReturn:
+    async def _watch_replay_time(self) -> NoReturn:
+        total = 0.0
         while True:
-            await asyncio.sleep(CHECK_SECONDS)
-            await self._limit_growth()
+            before, total = total, await self._valkey.write_seconds()
+            self._replay_seconds += total - before if total >= before else total
+            await asyncio.sleep(1)
 
-    async def _limit_growth(self) -> None:
-        was_full, self.is_full = self.is_full, self.room_bytes < 0
-        if self.is_full or was_full:
-            await self.valkey.refuse_growth(is_full=self.is_full)
-        if self.is_full and not was_full:
-            self._log.alert(
-                "full",
-                "is at the cluster's quota, so writes that need more memory get OOM: delete keys, "
-                "or raise it with 'multipaxos rules set quota_mib'",
-            )
-        elif was_full and not self.is_full:
-            self._log.note("room", "is below the cluster's quota again")
-
-    async def _watch_quota(self) -> NoReturn:
+    async def _watch_keys(self) -> NoReturn:
+        """Go through the stored keys again and again, a few each second."""
+        stored, places = self._term.stored, Counter[str]()
         while True:
-            await asyncio.sleep(QUOTA_SECONDS)
-            await self._read_quota()
-
-    async def _read_quota(self) -> None:
-        stored, before = self.term.stored, self._quota_bytes
-        self._quota_bytes = await stored.quota_bytes() or inf
-        if self._quota_bytes > before:
-            self._tried_at = -1
-        if stored.is_at_quota:
-            await stored.probe_quota()
+            await asyncio.sleep(1)
+            head, keys = self._term.head, list[bytes]()
+            for field, key_of in (("parts", stored.keys.part), ("pieces", stored.keys.piece)):
+                live = getattr(head, field).live
+                start = places[field] if places[field] in live else live.start
+                keys += map(key_of, range(start, live.stop)[:KEYS_PER_CALL])
+                places[field] = start + KEYS_PER_CALL
+            is_whole = await stored.has_all(keys) or self._term.head.parts.first != head.parts.first
+            if not (is_whole or self._is_wanted()):
+                self._counts["deletions"] += 1
+                self._log.alert("keys deleted", "stores its data again: some of its keys are gone")
+                self._want()

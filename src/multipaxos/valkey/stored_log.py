@@ -7,26 +7,32 @@ it safe to repeat a write whose outcome is unknown.
 """
 
 import asyncio
-import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, TypeAlias, TypeVar
 
-from msgspec.structs import replace
+import msgspec
 
-from multipaxos.client import AsyncValue, AuthenticationError, ClientError, CommandError
+from multipaxos.client import (
+    AsyncValue,
+    AuthenticationError,
+    ClientError,
+    ClosedError,
+    CommandError,
+    RefusedError,
+)
 from multipaxos.front_end.log import Log
-from multipaxos.valkey.errors import FencedError, FullError, KeeperError
+from multipaxos.runtime.node.admission import SHORT_OF_MEMORY
+from multipaxos.valkey.errors import DamagedError, FencedError, FullError, KeeperError
 from multipaxos.valkey.records import (
-    CHUNK_BYTES,
-    TERM_LENGTH,
     Head,
     Keys,
     Piece,
     Position,
-    Primary,
-    Snapshot,
+    Report,
+    cost_of,
     decode_head,
+    decode_report,
     encode_head,
 )
 
@@ -44,11 +50,17 @@ RETRY_PAUSE_SECONDS = 0.1
 PIECES_PER_READ_MAX = 64
 READ_BYTES = 2**20
 """A read asks for fewer pieces if they would be longer than this together, on average."""
-KEYS_PER_DELETE = 500
+KEYS_PER_CALL = 500
 PROBE_BYTES = 64 * 1024
 """The cluster counts as full until this much fits below its quota."""
 USES_RESERVE = ("EX", 100 * 365 * 24 * 3600)
 """Only keys with an expiry may use the reserve beyond the quota. This one is a century away."""
+SPARE_BYTES = 128 * 1024
+"""The size of the spare key. When the reserve is used up too, a write shrinks it to make room."""
+FENCES_BYTES = SPARE_BYTES // 4
+"""This much of the spare key is only for new terms, and for the head."""
+REPORT_SECONDS = 4
+"""A keeper's report expires after this time."""
 
 
 class StoredLog:
@@ -56,11 +68,16 @@ class StoredLog:
 
     def __init__(self, connect: Callable[[], Awaitable[AsyncValue]], name: str, log: Log) -> None:
         """Use the client that *connect* returns, and a new one whenever a login is refused."""
-        self.keys = Keys(name)
+        self.name, self.keys = name, Keys(name)
         self.trouble = ""
         """Why the last call has failed; empty if it has succeeded."""
         self.is_at_quota = False
         """Whether the cluster has refused a write for its quota, so that we use the reserve."""
+        self.spare_bytes = 0
+        """The size of the spare key, as far as this keeper knows."""
+        self.overflows = 0
+        """How many terms have ended for lack of room, since the cluster last had some."""
+        self._connecting = asyncio.Lock()
         self._connect, self._log = connect, log
         self._store: AsyncValue | None = None
 
@@ -68,10 +85,36 @@ class StoredLog:
         """Return the head; None if this Valkey has never been stored."""
         return (await self._read())[0]
 
-    async def quota_bytes(self) -> int:
-        """Return the cluster's quota; 0 if it has none."""
-        rules = await self._ask(lambda store, _: store.rules())
-        return rules.get("quota_mib", 0) * 2**20
+    async def status(self) -> dict[str, Any]:
+        """Return the status of a server."""
+        return await self._ask(lambda store, limit: store.status(timeout_seconds=limit))
+
+    async def get(self, *keys: bytes) -> list[Any]:
+        """Return the values of some *keys*."""
+        return [*await self._ask(lambda store, limit: store.get_many(*keys, timeout_seconds=limit))]
+
+    async def has_all(self, keys: Sequence[bytes]) -> bool:
+        """Tell whether all these *keys* exist."""
+        found = await self._ask(lambda store, limit: store.exists(*keys, timeout_seconds=limit))
+        return found == len(keys)
+
+    async def note(self, key: bytes, value: bytes, *options: str | int) -> None:
+        """Write a key that is no part of the log, if there is room."""
+        with suppress(FullError):
+            await self._ask(
+                lambda store, limit: store.transaction(
+                    {}, ("SET", key, value, *options), timeout_seconds=limit
+                )
+            )
+
+    async def exchange_reports(self, own: Report) -> list[Report]:
+        """Store our *own* report, and return all. Of two that take one free key, one moves on."""
+        reports = [*map(decode_report, await self.get(*self.keys.reports))]
+        addresses = [report.address if report else None for report in reports]
+        if (wanted := own.address if own.address in addresses else None) in addresses:
+            key = self.keys.reports[addresses.index(wanted)]
+            await self.note(key, msgspec.json.encode(own), "EX", REPORT_SECONDS)
+        return [*filter(None, reports)]
 
     async def parts(self, head: Head) -> AsyncIterator[bytes]:
         """Yield the parts of the snapshot that *head* names."""
@@ -80,7 +123,7 @@ class StoredLog:
             if now is None or (now.snapshot, now.parts.live) != (head.snapshot, head.parts.live):
                 raise KeeperError("the snapshot was replaced while it was being read")
             if part is None:
-                raise KeeperError(f"the key {self.keys.part(number).decode()} is missing")
+                raise DamagedError(f"the key {self.keys.part(number).decode()} is missing")
             yield part
 
     async def read_on(self, position: Position, head: Head) -> tuple[bytes, Position]:
@@ -90,7 +133,11 @@ class StoredLog:
         numbers = numbers[: min(max(1, fitting), PIECES_PER_READ_MAX)]
         now, values = await self._read(*map(self.keys.piece, numbers))
         if None in values:
-            raise KeeperError("the log that it needs next is gone")
+            count = values.index(None)
+            if not count:
+                kind = DamagedError if now and numbers[0] in now.pieces.live else KeeperError
+                raise kind("the log that it needs next is gone")
+            numbers, values = numbers[:count], values[:count]
         pieces = [Piece.decoded(value) for value in values]
         terms = [position.term, *(piece.term for piece in pieces)]
         # A term writes each piece once, so equal terms mean equal logs (Raft's log matching).
@@ -112,10 +159,8 @@ class StoredLog:
         try:
             is_done = await self._transact(expected, writes)
         except FullError:
-            if self.is_at_quota:
-                raise
-            self.is_at_quota = True
-            is_done = await self._transact(expected, writes)
+            is_vital = old is None or old.term != new.term or not commands
+            is_done = await self._transact_when_full(expected, writes, is_vital=is_vital)
         # If the condition has failed, an earlier try of this very write may have succeeded.
         if not is_done and await self.head() != new:
             raise FencedError("another keeper has taken over, or the cluster was restored")
@@ -126,7 +171,7 @@ class StoredLog:
         with suppress(FullError):
             await self._ask(lambda store, limit: store.set(key, filler, timeout_seconds=limit))
             await self._ask(lambda store, limit: store.delete(key, timeout_seconds=limit))
-            self.is_at_quota = False
+            self.is_at_quota, self.overflows = False, 0
 
     async def close(self) -> None:
         """Close the client; the next call makes a new one."""
@@ -135,10 +180,26 @@ class StoredLog:
             await store.close()
 
     async def _read(self, *keys: bytes) -> tuple[Head | None, list[Any]]:
-        head, *values = await self._ask(
-            lambda store, limit: store.get_many(self.keys.head, *keys, timeout_seconds=limit)
-        )
+        head, *values = await self.get(self.keys.head, *keys)
         return decode_head(head, self.keys.head), values
+
+    async def _transact_when_full(
+        self, expected: dict[bytes, Any], writes: Sequence[Command], *, is_vital: bool
+    ) -> bool:
+        """Use the reserve, or else the spare key: the cluster refuses only growth."""
+        if not self.is_at_quota:
+            self.is_at_quota = True
+            with suppress(FullError):
+                return await self._transact(expected, writes)
+        *added, head = (len(one[2]) for one in writes if one[0] == "SET")  # type: ignore[arg-type]
+        growth = sum(added) + max(0, head - len(expected[self.keys.head] or b"")) + 3
+        self.spare_bytes = len((await self.get(self.keys.spare))[0] or b"")
+        left = self.spare_bytes - cost_of(growth, keys=len(added))
+        if left < (0 if is_vital else FENCES_BYTES):
+            raise FullError
+        is_done = await self._transact(expected, [("SET", self.keys.spare, b"." * left), *writes])
+        self.spare_bytes = left
+        return is_done
 
     async def _transact(self, expected: dict[bytes, Any], commands: Sequence[Command]) -> bool:
         if self.is_at_quota:
@@ -152,20 +213,29 @@ class StoredLog:
         """Repeat *call*, with a client and a timeout, until it succeeds. Raises FullError."""
         seconds = FIRST_TRY_SECONDS
         while True:
+            pause = RETRY_PAUSE_SECONDS
             try:
-                self._store = self._store or await self._connect()
-                result = await call(self._store, seconds)
+                result = await call(self._store or await self._connected(), seconds)
+            except ClosedError:
+                pass  # We have closed that client ourselves.
             except ClientError as error:
-                if isinstance(error, CommandError) and str(error).startswith("OOM"):
-                    raise FullError("the cluster's quota and its reserve are used up") from error
+                if _is_out_of_room(error):
+                    self._note_trouble("")
+                    raise FullError from error
                 if isinstance(error, AuthenticationError):
                     await self.close()
+                    pause = FIRST_TRY_SECONDS / 2
                 self._note_trouble(str(error))
             else:
                 self._note_trouble("")
                 return result
             seconds = min(2 * seconds, TRY_SECONDS_MAX)
-            await asyncio.sleep(RETRY_PAUSE_SECONDS if self._store else FIRST_TRY_SECONDS / 2)
+            await asyncio.sleep(pause)
+
+    async def _connected(self) -> AsyncValue:
+        async with self._connecting:
+            self._store = self._store or await self._connect()
+            return self._store
 
     def _note_trouble(self, trouble: str) -> None:
         if trouble and not self.trouble:
@@ -175,116 +245,7 @@ class StoredLog:
         self.trouble = trouble
 
 
-class Term:
-    """
-    The right to write the log, from :meth:`begin` until another term begins.
-
-    Each method raises FencedError once that has happened. Writes take turns, in order of arrival.
-    """
-
-    def __init__(self, stored: StoredLog, head: Head) -> None:
-        """Continue after *head*. Only :meth:`begin` calls this."""
-        self.stored = stored
-        self.head = head
-        """What this term has last written."""
-        self.written_at = asyncio.get_running_loop().time()
-        self._writes = head.writes
-        """Also counts the writes that have failed, because their earlier tries may still arrive."""
-        self._turn = asyncio.Lock()
-
-    @classmethod
-    async def begin(cls, stored: StoredLog, seen: Head | None, primary: Primary | None) -> "Term":
-        """End the term of the head that was *seen*, if nothing was written since. This *fences*."""
-        old, keys = seen or Head(), stored.keys
-        term = secrets.token_hex(TERM_LENGTH // 2)
-        head = replace(
-            old,
-            term=term,
-            writes=old.writes + 1,
-            primary=primary,
-            pieces=old.pieces.abandoned().with_one_more().completed(),
-            parts=old.parts.abandoned(),
-        )
-        leftovers = [*map(keys.piece, old.pieces.incomplete), *map(keys.part, old.parts.incomplete)]
-        fence = ("SET", keys.piece(old.pieces.end), Piece(old.term, term, b"").encoded())
-        await stored.replace_head(seen, head, ("DEL", keys.probe, *leftovers), fence)
-        return cls(stored, head)
-
-    async def append(self, chunk: bytes, *, end: int | None) -> None:
-        """
-        Add a piece to the log.
-
-        *end* is the offset after *chunk*, if Valkey has reported that offset. Otherwise the piece
-        may end within a command or a transaction, and only counts together with a later one.
-        """
-        assert len(chunk) <= CHUNK_BYTES
-        async with self._turn:
-            head = self.head
-            value = Piece(head.term, head.term, chunk).encoded()
-            write = ("SET", self.stored.keys.piece(head.pieces.staged), value)
-            pieces = head.pieces.with_one_more()
-            if end is None:
-                await self._write(write, pieces=pieces)
-            else:
-                await self._write(write, pieces=pieces.completed(), offset=end)
-
-    async def confirm(self) -> None:
-        """Check that the term had not ended when this call began."""
-        known = self.head
-        head = await self.stored.head()
-        if head is None or head.term != known.term or head.writes < known.writes:
-            raise FencedError("another keeper has taken over, or the cluster was restored")
-
-    async def announce(self, **fields: Any) -> None:
-        """Change these *fields* of the head. Even without any, that is a sign of life."""
-        async with self._turn:
-            await self._write(**fields)
-
-    async def resign(self) -> None:
-        """Let a standby take over at once. A write of this term may just have been cancelled."""
-        while (head := await self.stored.head()) and head.term == self.head.term and head.primary:
-            with suppress(FencedError):
-                self.head = head
-                await self.announce(primary=None)
-
-    async def add_part(self, chunk: bytes) -> None:
-        """Stage the next part of a new snapshot."""
-        async with self._turn:
-            parts = self.head.parts
-            write = ("SET", self.stored.keys.part(parts.staged), chunk)
-            await self._write(write, parts=parts.with_one_more())
-
-    async def complete_snapshot(self, snapshot: Snapshot) -> None:
-        """Make the staged parts the *snapshot*. The one before and its log become obsolete."""
-        async with self._turn:
-            head = self.head
-            assert snapshot.offset <= head.offset, "the snapshot has writes that the log lacks"
-            assert snapshot.offset >= snapshot.log_start.offset, "a gap follows the snapshot"
-            await self._write(
-                snapshot=snapshot,
-                parts=replace(head.parts.completed(), first=head.parts.end),
-                pieces=replace(head.pieces, first=snapshot.log_start.piece),
-            )
-
-    async def abandon_snapshot(self) -> None:
-        """Delete the staged parts."""
-        async with self._turn:
-            parts = self.head.parts
-            if keys := [*map(self.stored.keys.part, parts.incomplete)]:
-                await self._write(("DEL", *keys), parts=parts.abandoned())
-
-    async def delete_obsolete(self) -> None:
-        """Delete the obsolete parts and pieces, a few at a time."""
-        for field, key_of in (("parts", self.stored.keys.part), ("pieces", self.stored.keys.piece)):
-            while getattr(self.head, field).oldest < getattr(self.head, field).first:
-                async with self._turn:
-                    span = getattr(self.head, field)
-                    numbers = range(span.oldest, span.first)[:KEYS_PER_DELETE]
-                    left = replace(span, oldest=numbers.stop)
-                    await self._write(("DEL", *map(key_of, numbers)), **{field: left})
-
-    async def _write(self, *commands: Command, **fields: Any) -> None:
-        self._writes += 1
-        head = replace(self.head, writes=self._writes, **fields)
-        await self.stored.replace_head(self.head, head, *commands)
-        self.head, self.written_at = head, asyncio.get_running_loop().time()
+def _is_out_of_room(error: ClientError) -> bool:
+    if isinstance(error, RefusedError):
+        return SHORT_OF_MEMORY.reason in str(error)
+    return isinstance(error, CommandError) and str(error).startswith("OOM")

@@ -1,5 +1,6 @@
 """The gauges and the health of a server, which are read from it at each scrape by Prometheus."""
 
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from importlib.metadata import version
 from math import inf
@@ -16,6 +17,7 @@ from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.runtime.monitoring.metrics import COMMANDS_REFUSED, Labels, Metrics, refusal_counts
 from multipaxos.runtime.node.health import disk_space_at
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.status import valkeys_of
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.strategies.comparison import differing_peers
@@ -166,6 +168,11 @@ class Readings(Collector):
             "The size of the largest state that this server has memory for.",
             server.requests.admission.headroom.state_bytes_max,
         )
+        sizes = Counter[str]()
+        for valkey in valkeys_of(server.replica):
+            sizes[valkey["name"]] += valkey["bytes"]
+        text = "What each stored Valkey takes of the quota, also while no keeper runs."
+        yield _labelled("stored_valkey_bytes", text, "name", sizes)
 
     def _disk_space(self) -> Iterator[Metric]:
         space = disk_space_at(self._server.options.state_path)

@@ -381,6 +381,7 @@ class Node:
                 "users": self.logins.digest,
                 "users_file": self.users_watch.own_digest,
                 **status.of_charter(self.replica.snapshot.charter, self.addresses()),
+                **status.of_size(self.replica, self.requests.admission.headroom.state_bytes_max),
                 "fault_layer": "off" if self.faulty is None else self.faulty.faults.plain(),
                 "alarms": self.alarms(),
             }

@@ -94,6 +94,26 @@ def of_replica(
     }
 
 
+def of_size(replica: BaseReplicatedValue, state_bytes_max: int) -> dict[str, object]:
+    """Return the size of the state, what the server has memory for, and the stored Valkeys."""
+    return {
+        "quota_used_bytes": replica.snapshot.tally().bytes,
+        "memory_for_state_bytes": state_bytes_max,
+        "valkeys": [] if is_dismissed(replica) else valkeys_of(replica),
+    }
+
+
+def valkeys_of(replica: BaseReplicatedValue) -> list[dict[str, Any]]:
+    """Return the name, the database and the size of each stored Valkey."""
+    sized = replica.snapshot.tally()
+    indexes = {number: sized.notable_of(number).valkeys for number in (0, *sorted(sized.others))}
+    return [
+        {"name": name, "database": number, "bytes": valkeys.sizes[name]}
+        for number, valkeys in indexes.items()
+        for name in sorted(valkeys.names(replica.snapshot.time))
+    ]
+
+
 def members(
     replica: BaseReplicatedValue,
     *,

@@ -1,0 +1,97 @@
+"""
+What a keeper concludes from the heads that it reads, one after the other.
+
+A head alone proves little. In a drill's copy it names production's primary, and it is missing both
+before a Valkey is founded and after somebody has deleted it. A restore or a recovery also changes
+the head, but begins a new chain. So only what happens to the head *within one chain* counts.
+"""
+
+import asyncio
+from math import inf
+
+from multipaxos.valkey.records import SILENCE_SECONDS, Head
+from multipaxos.valkey.stored_log import StoredLog
+
+POLL_SECONDS = 0.1
+DOUBT_SECONDS = 1.0
+"""New clients wait while the primary has been silent for this long, as it may be about to go."""
+CHAIN_SECONDS = 1.0
+"""How often the chain's name is checked while nothing unusual happens."""
+
+
+class Silence:
+    """Measures for how long the head has not changed, although the cluster has answered."""
+
+    def __init__(self, limit_seconds: float) -> None:
+        self._limit_seconds = limit_seconds
+        self._head: Head | None = None
+        self._seconds = 0.0
+        self._seen_at = 0.0
+
+    def is_vacant(self, head: Head) -> bool:
+        """Take the *head* that was just read, and tell whether the primary seems to be gone."""
+        now = asyncio.get_running_loop().time()
+        # While the cluster does not answer us, it may not answer the primary either. So a long
+        # time between two reads counts only a little.
+        passed = min(now - self._seen_at, 3 * POLL_SECONDS)
+        self._seconds = self._seconds + passed if head == self._head else 0.0
+        self._head, self._seen_at = head, now
+        has_resigned = head.primary is None and head.snapshot is not None
+        return has_resigned or self._seconds >= self._limit_seconds
+
+
+class Witness:
+    """Reads the head of the *stored* log."""
+
+    def __init__(self, stored: StoredLog) -> None:
+        self.has_primary = False
+        """Whether the primary in the last head has lately been seen to write in this chain."""
+        self.is_erased = False
+        """Whether the head has vanished or gone back within this chain."""
+        self._stored, self._turn = stored, asyncio.Lock()
+        self._head: Head | None = None
+        self._silence = Silence(DOUBT_SECONDS)
+        self._chain = ""
+        self._checked_at = -inf
+        self._began_at = inf
+        """Since when each head has followed from the one before."""
+
+    @property
+    def are_old_leases_over(self) -> bool:
+        """Whether no primary from before a restore, a recovery or a deletion can have a lease."""
+        return asyncio.get_running_loop().time() >= self._began_at + SILENCE_SECONDS
+
+    async def look(self) -> Head | None:
+        """Read the head."""
+        async with self._turn:
+            clock, head = asyncio.get_running_loop().time, await self._stored.head()
+            while not (self._is_routine(head, clock()) or await self._is_same_chain(clock())):
+                head = await self._stored.head()
+            before, self._head = self._head, head
+            if before is not None and (head is None or head.writes < before.writes):
+                self.is_erased, self._began_at, before = True, inf, None
+            self._began_at = min(self._began_at, clock())
+            has_written = before is not None and (self.has_primary or head != before)
+            self.has_primary = (
+                head is not None and not self._silence.is_vacant(head) and has_written
+            )
+            return head
+
+    def _is_routine(self, head: Head | None, now: float) -> bool:
+        before = self._head
+        if now > self._checked_at + CHAIN_SECONDS:
+            return False
+        if head and before and self.has_primary and head.primary:
+            return head.term == before.term and head.writes >= before.writes
+        return head == before
+
+    async def _is_same_chain(self, now: float) -> bool:
+        """Ask for the chain's name. If it has changed, forget all."""
+        chain = (await self._stored.status())["chain"]
+        if chain == self._chain:
+            self._checked_at = now
+            return True
+        if chain:  # Otherwise that server has no state yet.
+            self._chain, self._head, self._began_at = chain, None, inf
+            self.has_primary = self.is_erased = False
+        return False

@@ -1,0 +1,273 @@
+"""What is stored can be loaded, and the last good copy is never thrown away."""
+
+from pathlib import Path
+
+import pytest
+from tests.valkey.world import KEYS, Host, World, size_of
+
+from multipaxos.valkey.records import SILENCE_SECONDS
+from multipaxos.valkey.replication import RdbFile
+from multipaxos.valkey.snapshots import REPLAY_SECONDS_MIN
+from multipaxos.valkey.term import LEASE_SECONDS, Term
+
+MIB = 2**20
+
+
+def said(host: Host, words: str) -> bool:
+    """Tell whether the log of *host* has these *words*."""
+    return any(words in line for line in host.said)
+
+
+def added(world: World) -> Host:
+    """Return a new host at once."""
+    world.hosts.append(Host(world))
+    return world.hosts[-1]
+
+
+# ------------------------------------------------------------------------------------ a late replay
+
+
+def test_snapshot_that_cannot_be_loaded_replaces_nothing(world: World) -> None:
+    """The log stays, and the failure is counted for the alarm."""
+    primary = world.start()
+    keys = world.write(primary, unloadable=1)
+
+    primary.valkey.seconds_of_writes = 2 * REPLAY_SECONDS_MIN
+    world.run_until(lambda: primary.keeper.counts["failed_snapshots"] > 2)
+
+    assert world.head.snapshot.offset == 0
+    assert world.load_anew() == keys
+
+
+def test_costly_writes_make_one_snapshot_due(world: World) -> None:
+    """However short they are."""
+    primary = world.start()
+    world.write(primary, a=1)
+
+    primary.valkey.seconds_of_writes = 2 * REPLAY_SECONDS_MIN
+    world.run(5)
+    world.write(primary, a=2)
+    world.run(5)
+
+    assert primary.keeper.counts["snapshots"] == 1
+
+
+def test_standby_that_cannot_apply_the_log_gets_a_snapshot(world: World) -> None:
+    """It can then take over."""
+    primary, standby = world.start(), world.start()
+
+    keys = world.write(primary, poison=1)
+    world.run(10)
+
+    assert standby.keeper.why_not_ready() is None
+    assert primary.keeper.counts["snapshots"] == 1
+    assert world.load_anew() == keys
+
+
+def test_standby_that_always_fails_gets_ever_fewer_snapshots(world: World) -> None:
+    """As when it lacks a module."""
+    primary, _ = world.start(), world.start()
+
+    for number in range(100):
+        world.write(primary, poison=number)
+        world.run(1)
+
+    assert 2 <= primary.keeper.counts["snapshots"] <= 4
+
+
+@pytest.mark.parametrize("has_standby", [False, True])
+def test_planned_stop_stores_a_snapshot_unless_it_hands_over(
+    world: World, has_standby: bool
+) -> None:
+    """No standby has tried the log of a lone keeper."""
+    primary, *_ = (world.start() for _ in range(1 + has_standby))
+    keys = world.write(primary, a=1)
+
+    world.loop.run_until_complete(primary.keeper.stop())
+
+    assert (world.head.snapshot.offset == world.head.offset) != has_standby
+    assert world.load_anew() == keys
+
+
+def test_log_that_nobody_can_apply_names_the_repair(world: World) -> None:
+    """Both in the log and as the reason for not being ready."""
+    world.write(primary := world.start(), poison=1)
+    world.kill(primary)
+
+    host = added(world)
+    world.run(5)
+
+    assert said(host, "keeper --repair")
+    assert "keeper --repair" in host.keeper.why_not_ready()
+
+
+def test_keeper_of_a_frozen_valkey_is_not_ready(world: World) -> None:
+    """In either role."""
+    for host in (world.start(), world.start()):
+        host.valkey.silent_seconds = 5
+
+        assert host.keeper.why_not_ready() == "its Valkey does not answer"
+
+
+# ------------------------------------------------------------------------------------- deleted keys
+
+
+@pytest.mark.parametrize("key", [KEYS.part(0), KEYS.piece(2)])
+def test_primary_stores_the_data_again_if_some_keys_are_gone(world: World, key: bytes) -> None:
+    """Its head still proves that it has every write."""
+    primary = world.start()
+    keys = world.write(primary, a=1)
+
+    del world.keys[key]
+    world.run(5)
+
+    assert primary.keeper.counts["deletions"] == 1
+    assert world.load_anew() == keys
+
+
+def test_keepers_save_their_data_if_all_keys_are_gone(world: World, tmp_path: Path) -> None:
+    """Nobody serves an empty store, and all name the newest file. Its import ends that."""
+    primary, standby = world.start(), world.start()
+    standby.route.is_cut = True
+    keys = world.write(primary, a=1)
+
+    world.keys, standby.route.is_cut = {}, False
+    world.run(10)
+    added(world)
+    world.run(10)
+
+    assert KEYS.head not in world.keys
+    assert len([*tmp_path.rglob("*.rdb")]) == 2
+    (path,) = {Path(host.keeper.why_not_ready().split()[-1]) for host in world.hosts}
+    with path.open("rb") as file:
+        term = world.loop.run_until_complete(Term.begin(primary.keeper.stored, None, None))
+        world.loop.run_until_complete(term.replace_all(RdbFile(file, path.stat().st_size)))
+    world.run(5)
+    assert [host.valkey.keys for host in world.hosts] == [keys] * 3
+    assert KEYS.erased not in world.keys
+
+
+def test_keeper_that_cannot_save_keeps_its_valkey(world: World, tmp_path: Path) -> None:
+    """It tries again."""
+    primary, obstacle = world.start(), tmp_path / "multipaxos-valkey"
+    keys = world.write(primary, a=1)
+    obstacle.touch()
+
+    world.keys = {}
+    world.run(30)
+
+    assert primary.valkey.keys == keys
+    obstacle.unlink()
+    world.run_until(lambda: said(primary, "--import"))
+
+
+def test_restore_without_the_valkey_is_no_deletion(world: World) -> None:
+    """The keeper goes back with the cluster, but saves what would otherwise be gone."""
+    primary = world.start()
+    world.write(primary, a=1)
+
+    world.keys, world.chain = {}, "restored"
+    world.run(10)
+
+    assert world.write(primary) == {}
+    assert said(primary, "has saved its data")
+
+
+# ------------------------------------------------------------------------------- copies, and leases
+
+
+def test_keeper_of_a_copy_never_follows_the_primary_in_the_backup(world: World) -> None:
+    """Not at its start, and not when a later backup is restored."""
+    primary = world.start()
+    first = dict(world.keys)
+    world.run(5)
+    second = dict(world.keys)
+    world.kill(primary)
+    host = added(world)
+
+    for number, backup in enumerate([first, second]):
+        world.keys, world.chain = backup, f"copy-{number}"
+        for _ in range(30):
+            world.run(0.02)
+            assert host.port.other_primary is None
+
+
+def test_read_under_a_lease_needs_no_cluster(world: World) -> None:
+    """It expects silence once the lease is over."""
+    world.uses_lease = True
+    primary = world.start()
+    world.write(primary, a=1)
+    primary.route.is_cut = True
+
+    early = primary.ask()
+    world.run(LEASE_SECONDS)
+    late = primary.ask()
+    world.run(5)
+
+    assert (early, late) == ([{"a": "1"}], [])
+
+
+def test_first_term_after_a_restore_waits_out_the_lease(world: World) -> None:
+    """The backup's head says that the primary has resigned, but a later one has a lease."""
+    world.loop.run_until_complete(world.start().keeper.stop())
+    world.kill(world.hosts[0])
+    backup = dict(world.keys)
+    old, new = world.start(), world.start()
+
+    old.route.is_cut, world.keys, world.chain = True, backup, "restored"
+
+    assert world.run_until(lambda: new.is_primary) >= SILENCE_SECONDS
+
+
+# --------------------------------------------------------------------------------------- being full
+
+
+def test_reads_and_new_terms_need_no_room(world: World) -> None:
+    """Others have used up the reserve. Some deletions work, and then all writes are refused."""
+    world.quota_mib = 1
+    primary, standby = world.start(), world.start()
+    world.write(primary, a=1, expiring=1)
+    world.keys[b"other"] = bytes(2 * MIB)
+
+    while primary.valkey.values["min-replicas-to-write"] == "0":
+        world.write(primary, **{"x" * 1000: ""})
+        world.run(0.1)
+    assert primary.keeper.counts["terms"] == 1
+    world.kill(primary)
+    world.run_until(lambda: standby.is_primary)
+    standby.valkey.write(expiring="", **{"x" * 50_000: ""})
+
+    assert world.write(standby) == {"a": "1"}
+    del world.keys[b"other"]
+    world.run(5)
+    assert standby.port.gate.room.refusal is None
+    assert world.load_anew() == {"a": "1"}
+
+
+def test_emptied_valkey_gets_rid_of_a_log_beyond_the_quota(world: World) -> None:
+    """Any snapshot is tried that makes the total smaller."""
+    world.quota_mib = 4
+    primary = world.start()
+
+    world.write(primary, long="x" * int(4.25 * MIB))
+    world.run(5)
+    world.write(primary, long="")
+    world.run(5)
+
+    assert not primary.valkey.is_full
+    assert size_of(world.keys) < MIB
+
+
+def test_evictions_for_our_limit_are_never_logged(world: World) -> None:
+    """A CONFIG SET can slip through in a transaction. No client is evicted either."""
+    world.quota_mib = 1
+    primary = world.start()
+    keys = world.write(primary, long="x" * (MIB // 2))
+    world.run(5)
+    assert primary.valkey.values["maxmemory-clients"] == "0"
+
+    primary.valkey.values["maxmemory-policy"] = "allkeys-lru"
+    primary.ask(long="")
+    world.run(5)
+
+    assert world.load_anew() == keys
