@@ -4,7 +4,7 @@ An operator who follows the manual, one procedure at a time, while the faults go
 The operator's schedule consists of *steps*, such as adding a member. Each step is carried out by a
 *procedure*: a generator that yields the seconds to wait.
 
-A procedure does only what docs/running.md allows, and skips any step that would leave too few
+A procedure does only what the manual allows, and skips any step that would leave too few
 servers to decide. So it must always complete once the faults stop, and must leave a cluster in
 which any majority can decide.
 
