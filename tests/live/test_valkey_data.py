@@ -15,7 +15,7 @@ from tests.live import test_valkey
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 from tests.live.keepers import Keeper
 from tests.live.test_valkey import Start, cluster, config, name, refusal, start  # noqa: F401
-from tools.valkey_replay.rounds import EXPIRING_FIELDS, Round
+from tools.valkey_replay.rounds import Round
 
 from multipaxos import connect
 from multipaxos.client.wire import pack
@@ -23,6 +23,10 @@ from multipaxos.instruments.cli.processes import PROGRAM
 from multipaxos.valkey.records import EMPTY_RDB, Keys, Piece, decode_head, encode_head
 
 pytestmark = test_valkey.pytestmark
+
+KNOWN_DEFECTS = frozenset(
+    {"bitfield", "hexpire", "hpexpire", "hexpireat", "hpexpireat", "hgetex", "hsetex"}
+)
 
 
 def run(*words: object) -> str:
@@ -114,9 +118,9 @@ def test_import_drops_no_end_of_a_file(start: Start, tmp_path: Path) -> None:
 
 
 def test_random_writes_survive_a_late_replay(start: Start, cluster: LiveCluster, name: str) -> None:
-    """The manual says what the programs themselves do wrong with hash fields that expire."""
+    """The manual says what the programs themselves do wrong with the commands left out."""
     played, heir = (
-        Round(1, EXPIRING_FIELDS),
+        Round(1, KNOWN_DEFECTS),
         Keeper(["--config", cluster.config_path, "--name", name]),
     )
 

@@ -21,7 +21,6 @@ READS = {
     "array": ["ARSCAN", 0, 1000],
     "vectorset": ["VCARD"],
 }
-EXPIRING_FIELDS = frozenset({"hexpire", "hpexpire", "hexpireat", "hpexpireat", "hgetex", "hsetex"})
 
 
 class Round:
