@@ -18,7 +18,7 @@ import redis
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
-from benchmarks.rivals.queue_loads import LOADS
+from benchmarks.rivals.queue_loads import LOADS, RANDOM
 from benchmarks.rivals.redis_benchmark import median_rates
 from benchmarks.rivals.redis_raft import RedisRaft
 from benchmarks.rivals.system import LOOPBACK, running, scratch_directory
@@ -54,15 +54,19 @@ def machine() -> str:
 
 
 @main.command()
-@click.option("--seconds", default=1.0, type=click.FloatRange(0.1, 3600))
-@click.option("--repeat", default=5, type=click.IntRange(1, 1000))
+@click.option("--seconds", default=10.0, type=click.FloatRange(0.1, 3600))
+@click.option("--repeat", default=3, type=click.IntRange(1, 1000))
 @report.table_option
 def rates(seconds: float, repeat: int, *, rewrites: bool) -> None:
     """Compare it with the built-in commands and with RedisRaft."""
-    loads = [(f"{title}, 50 clients", command, 50) for title, command in LOADS.items()]
-    loads.append(("`SET`, 1 client", LOADS["`SET`"], 1))
+    commands = LOADS | {
+        "`GET`": ("GET", f"key:{RANDOM}"),
+        "`SET` of 16 KiB": ("SET", f"long:{RANDOM}", "x" * 2**14),
+    }
+    loads = [(f"{title}, 1 client", commands[title], 1) for title in ("`SET`", "`GET`")]
+    loads += [(f"{title}, 50 clients", command, 50) for title, command in commands.items()]
     with cluster() as servers, running(RedisRaft(servers.processes.directory)) as raft:
-        keeper = LOOPBACK, int(servers.behind_valkey().rpartition(":")[2])
+        keeper = LOOPBACK, int(servers.behind_valkey("valkey", "--lease-reads").rpartition(":")[2])
         rows = []
         for title, command, clients in loads:
             master = servers.addresses[servers.wait_for_master()].client.endpoint
