@@ -284,12 +284,20 @@ def test_the_manual_s_first_page_lists_every_page() -> None:
     assert listed == pages - {"README.md"} | {
         "../ARCHITECTURE.md",
         "../example/README.md",
+        "../example/store/README.md",
         "../spec/README.md",
     }
 
 
 @pytest.mark.parametrize(
-    "document", [*documents(), "benchmarks/README.md", "example/README.md", "spec/README.md"]
+    "document",
+    [
+        *documents(),
+        "benchmarks/README.md",
+        "example/README.md",
+        "example/store/README.md",
+        "spec/README.md",
+    ],
 )
 def test_links_lead_somewhere(document: str) -> None:
     """A link to a file or to a heading finds it, in the repository and on the site."""

@@ -43,7 +43,7 @@ def test_the_documents_say_how_large_each_part_is() -> None:
     instruments = lines_in("src/multipaxos/instruments")
     protocol = lines_in(*(f"src/multipaxos/{name}" for name in ("chain", "strategies", "speed")))
     sizes = {
-        "all of multi-Paxos in # lines": lines_in("example"),
+        "all of multi-Paxos in # lines": lines_in("example") - lines_in("example/store"),
         "# for Paxos itself": lines_in("src/composable_paxos"),
         "The lab has # lines": lab,
         "# for the simulator": instruments - lab,

@@ -1,4 +1,4 @@
-"""The code blocks of the example's README."""
+"""The code blocks of the example's README, and of the store's."""
 
 import re
 from textwrap import dedent
@@ -6,11 +6,12 @@ from textwrap import dedent
 from multipaxos.instruments.example import example_folder
 
 GUIDE = (example_folder() / "README.md").read_text(encoding="utf-8")
+STORE_GUIDE = (example_folder() / "store/README.md").read_text(encoding="utf-8")
 
 
-def blocks(language: str, chapter: str = "") -> list[str]:
+def blocks(language: str, chapter: str = "", guide: str = GUIDE) -> list[str]:
     """Return the blocks of this *language* in a *chapter*, or in the whole guide."""
-    text = GUIDE.split(f"\n## {chapter}\n")[1].split("\n## ")[0] if chapter else GUIDE
+    text = guide.split(f"\n## {chapter}\n")[1].split("\n## ", maxsplit=1)[0] if chapter else guide
     return [dedent(block) for block in re.findall(rf"```{language}\n(.*?) *```", text, re.DOTALL)]
 
 

@@ -10,6 +10,7 @@ from unittest.mock import patch
 from multipaxos.instruments.example import example_folder
 
 PROTOCOL = ("replicated_value", "resolution_strategy", "sync_strategy", "master_strategy")
+STORE = ("messages", "running", "step1_commands", "step2_retries", "step3_reads")
 
 
 class Edit(NamedTuple):
@@ -20,16 +21,17 @@ class Edit(NamedTuple):
 
 
 @cache
-def load(edit: Edit | None = None, extra: str = "") -> Any:
+def load(edit: Edit | None = None, extra: str = "", *, with_store: bool = False) -> Any:
     """
     Return every name that the protocol and the source *extra* define, as attributes.
 
     The modules do not stay in sys.modules, where their names would clash with others.
     """
     folder = example_folder()
+    store = [f"store.{name}" for name in STORE if with_store]
     sources = {
-        name: (folder / f"{name}.py").read_text(encoding="utf-8")
-        for name in ("config", *PROTOCOL, "messenger", "server")
+        name: (folder / f"{name.replace('.', '/')}.py").read_text(encoding="utf-8")
+        for name in ("config", *PROTOCOL, "messenger", "server", *store)
     }
     if edit is not None:
         assert sum(source.count(edit.right) for source in sources.values()) == 1, edit.right

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.example.guide import GUIDE, blocks, solution
+from tests.example.guide import GUIDE, STORE_GUIDE, blocks, solution
 from tests.example.loading import Edit, load, with_mixin
 
 from multipaxos.cli import main
@@ -51,7 +51,7 @@ def test_quoted_lines_are_in_the_source(quote: str) -> None:
 
 def test_named_paths_exist() -> None:
     """The way to the service leads somewhere."""
-    paths = re.findall(r"`((?:src|docs)/[\w./-]+)`", GUIDE)
+    paths = re.findall(r"`((?:src|docs|tests)/[\w./-]+)`", GUIDE + STORE_GUIDE)
 
     assert paths
     assert [path for path in paths if not (ROOT / path).exists()] == []
@@ -166,7 +166,7 @@ def test_a_copy_never_overwrites_a_change(tmp_path: Path) -> None:
     """The second copy into one directory is refused."""
     copy = tmp_path / "my paxos"
     assert CliRunner().invoke(main, ["example", str(copy)]).exit_code == 0
-    assert {path.name for path in copy.iterdir()} == set(FILES)
+    assert {path.name for path in copy.iterdir()} == {*FILES, "store"}
     (copy / "server.py").write_text("mine")
 
     again = CliRunner().invoke(main, ["example", str(copy)])
@@ -196,5 +196,6 @@ def test_a_wheel_writes_a_copy_too(tmp_path: Path) -> None:
     copy = [sys.executable, "-m", "multipaxos", "example", "../copy"]
     subprocess.run(copy, cwd=tmp_path / "site", check=True, capture_output=True)
 
-    assert {path.name for path in (tmp_path / "copy").iterdir()} == set(FILES)
+    assert {path.name for path in (tmp_path / "copy").iterdir()} == {*FILES, "store"}
     assert (tmp_path / "copy/config.py").read_text() == "from the wheel"
+    assert (tmp_path / "copy/store/step3_reads.py").is_file()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from tests.example.guide import blocks, solution
+from tests.example.guide import STORE_GUIDE, blocks, solution
 from tests.live.forked import PYTHON_WITH_LIBRARIES
 
 from multipaxos.cli import main
@@ -19,6 +19,7 @@ from multipaxos.instruments.cli.processes import free_ports, wait_until
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 WAIT_SECONDS_MAX = 60
+PATIENT, HASTY = "WAIT_SECONDS = 50", "WAIT_SECONDS = 0.5"
 
 
 class Copy:
@@ -29,6 +30,9 @@ class Copy:
         self.folder = folder
         self.ports = dict(zip("ABC", free_ports(3, socket.SOCK_DGRAM), strict=True))
         self.edit("config.py", "FIRST_PORT + index", f"{self.ports}[uid]")
+        self.edit("store/__init__.py", "port + 10", "port")
+        self.edit("store/client.py", "WAIT_SECONDS = 5", PATIENT)
+        self.program = ["server.py"]
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
 
     def edit(self, name: str, old: str, new: str) -> None:
@@ -42,7 +46,7 @@ class Copy:
         for uid in uids:
             with (self.folder / f"{uid}.log").open("wb") as log:
                 self.servers[uid] = subprocess.Popen(
-                    [*PYTHON_WITH_LIBRARIES, "server.py", *options, uid],
+                    [*PYTHON_WITH_LIBRARIES, *self.program, *options, uid],
                     cwd=self.folder,
                     env=os.environ | environment,
                     stdout=log,
@@ -70,6 +74,14 @@ class Copy:
         )
         assert "Traceback" not in done.stderr, done.stderr
         return done.returncode, done.stdout + done.stderr
+
+    def ask(self, *words: str, expected: str) -> None:
+        """Run the store's client. It waits only briefly if no answer is *expected*."""
+        wait = HASTY if "no answer" in expected else PATIENT
+        self.edit("store/client.py", PATIENT, wait)
+        is_error = expected.startswith(("unknown:", "refused:", "Nothing was sent:"))
+        assert self.run("-m", "store.client", *words) == (is_error, expected)
+        self.edit("store/client.py", wait, PATIENT)
 
     def send(self, uid: str, datagram: bytes, *, port: int = 0) -> None:
         """Send *datagram* to *uid* from *port*, or from any."""
@@ -114,11 +126,13 @@ def copy(tmp_path: Path) -> Iterator[Copy]:
     copy.kill("".join(copy.servers))
 
 
-@pytest.mark.parametrize("session", blocks("console"), ids=lambda _: "session")
+@pytest.mark.parametrize(
+    "session", blocks("console") + blocks("console", guide=STORE_GUIDE), ids=lambda _: "session"
+)
 def test_a_session_of_the_guide_prints_what_it_says(copy: Copy, session: str) -> None:
     """Servers are stopped with kill -9. If B is elected master, A and B swap names."""
     is_swapped = False
-    for written in session.splitlines():
+    for written, output in re.findall(r"(.+)\n((?:[^$#].*\n)*)", session):
         line = (
             re.sub(r"\b[AB]\b", lambda n: "AB".replace(n[0], ""), written)
             if is_swapped
@@ -130,6 +144,11 @@ def test_a_session_of_the_guide_prints_what_it_says(copy: Copy, session: str) ->
                 copy.start(uid, *options)
             case ["python", "client.py", *arguments]:
                 assert copy.run("client.py", *arguments)[0] == 0
+            case ["python", "-m", "store.client", *arguments]:
+                copy.ask(*arguments, expected=output)
+            case ["python", "-m", step, uid]:
+                copy.program = ["-m", step]
+                copy.start(uid)
             case ["rm", name]:
                 (copy.folder / name).unlink()
             case [] if comment.startswith("Stop"):
@@ -141,6 +160,23 @@ def test_a_session_of_the_guide_prints_what_it_says(copy: Copy, session: str) ->
         if command and comment:
             who, text = re.split(r" prints?: ", comment)
             copy.expect(who.replace(" and ", ""), text)
+
+
+def test_the_store_keeps_text_and_refuses_what_does_not_fit(copy: Copy) -> None:
+    """It keeps its own state files, and a bare value does not replace it."""
+    copy.program, text = ["-m", "store.step3_reads"], '"é\\' * 200
+    copy.start("AB")
+    full = "refused: the store would not fit into a datagram\n"
+    long = "Nothing was sent: a command may have at most 1000 characters.\n"
+
+    copy.ask("A", "set", "tag", text, "--id=ann/1", expected="OK\n")
+    copy.ask("A", "set", "more", text, "--id=ann/2", expected=full)
+    copy.ask("A", "set", "more", "x" * 1000, expected=long)
+    copy.propose("A", "bare")
+
+    copy.expect("A", "the store takes only commands")
+    copy.ask("A", "get", "tag", expected=f"{text}\n")
+    assert [path.parent.name for path in copy.folder.rglob("A.json")] == ["store"]
 
 
 def test_the_console_shows_the_lines_of_the_guide(copy: Copy) -> None:

@@ -27,7 +27,7 @@ def main() -> int:
     shutil.rmtree(BUILD, ignore_errors=True)
     source = BUILD / "source"
     documents = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
-    folders = "example", "spec", "benchmarks", "tools/celery"
+    folders = "example", "example/store", "spec", "benchmarks", "tools/celery"
     documents += [ROOT / folder / "README.md" for folder in folders]
     for path in documents:
         put(source / path.relative_to(ROOT), as_site(path.read_text(encoding="utf-8")))

@@ -2,8 +2,9 @@
 
 import random
 
-import store
 from node import Body, run
+
+import store
 
 NOOP = {"type": "propose", "value": None}
 

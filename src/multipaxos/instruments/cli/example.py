@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from multipaxos.cli.entry import BadInputError, FailedError, writing
-from multipaxos.instruments.example import FILES, example_folder
+from multipaxos.instruments.example import FILES, STORE, example_folder
 
 
 @click.command()
@@ -44,13 +44,15 @@ def _check(copy: Path) -> None:
 
 
 def _write(target: Path) -> None:
-    if taken := [name for name in FILES if os.path.lexists(target / name)]:
+    if taken := [name for name in (*FILES, STORE) if os.path.lexists(target / name)]:
         raise BadInputError(
             f"{target} has {taken[0]} already, so nothing was written. Name another directory."
         )
+    source = example_folder()
+    of_store = [f"{STORE}/{path.name}" for path in (source / STORE).glob("*.py")]
     with writing(target):
-        target.mkdir(parents=True, exist_ok=True)
-        for name in FILES:
-            (target / name).write_bytes((example_folder() / name).read_bytes())
+        (target / STORE).mkdir(parents=True)
+        for name in (*FILES, f"{STORE}/README.md", *of_store):
+            (target / name).write_bytes((source / name).read_bytes())
     click.echo(f"Wrote the example to {target}. Read its README.md, or start a server there:")
     click.echo(f"  {sys.executable} server.py A")

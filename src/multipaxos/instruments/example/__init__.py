@@ -14,6 +14,8 @@ FILES = (
     "client.py",
 )
 """The example's files, in reading order."""
+STORE = "store"
+"""The folder within the example that makes it a key-value store."""
 
 
 def example_folder() -> Path:
