@@ -53,7 +53,7 @@ def test_a_trace_is_drawn_in_80_columns(tmp_path: Path) -> None:
 
     assert result.exit_code == 0
     assert 'link 1 is chosen: "hello"' in result.stdout
-    assert "# saved first" in result.stdout
+    assert "Legend: # saved" in result.stdout
     assert "\x1b" not in result.stdout
     assert max(map(len, result.stdout.splitlines())) == 80
 

@@ -1,9 +1,11 @@
 """The diagram of a run that breaks an invariant."""
 
+import pickle
+
 from multipaxos.instruments.cli.simulate_diagram import diagram_of
 from multipaxos.instruments.cli.simulated_storage import real_run
 from multipaxos.instruments.invariants.names import PROMISE_KEPT
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import blame
 from multipaxos.instruments.simulation.plan import RunPlan
 
 
@@ -12,10 +14,11 @@ def test_a_violation_at_a_link_without_any_traced_step_is_drawn() -> None:
     plan = RunPlan(seed=1, seconds=1, faults="none", founded=True, traced=True)
     run = real_run(plan)
     run.play()
-    violation = InvariantViolation(PROMISE_KEPT, 999, "A forgets its promise")
+    violation = blame(PROMISE_KEPT, 999, "A", 'forgets "x, y: z"', ", which it had accepted")
+    violation = pickle.loads(pickle.dumps(violation))  # noqa: S301 - as from a campaign's worker
     run.cluster.servers["A"].trace.record("violated", violation.traced)
 
     drawn = "\n".join(map(str, diagram_of(run.cluster.trace.events, plan, violation, 80)))
 
-    assert "HERE: forgets its promise" in drawn
+    assert 'HERE: forgets "x, y: z"' in drawn
     assert "I3 PromiseKept is broken" in drawn

@@ -364,7 +364,7 @@ def test_a_transcript_shows_the_faults_and_marks_the_wrong_reply() -> None:
     assert run.redis is not None
     run.nemesis.note("a last one")
 
-    lines = run.redis.transcript(violation.explanation)
+    lines = run.redis.transcript(violation)
 
     assert any("NOSCRIPT" in line and line.endswith("<- here") for line in lines)
     assert any(line.endswith("fault: a last one") for line in lines)

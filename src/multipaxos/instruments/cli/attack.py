@@ -11,7 +11,6 @@ from typing import Any
 import click
 import msgspec
 from rich.console import Console
-from rich.text import Text
 
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_UNDECIDED, BadInputError, FailedError, writing
 from multipaxos.cli.output import open_console
@@ -49,7 +48,7 @@ from multipaxos.instruments.attack.steps import FAULTS, USUAL_FAULTS, Action, Se
 from multipaxos.instruments.cli.lab_page import open_lab
 from multipaxos.instruments.cli.options import PAGE_OPTIONS, check_replaceable, port_option
 from multipaxos.instruments.course.milestones import MILESTONES
-from multipaxos.instruments.diagram.text import draw_text, legend
+from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.trace import printable
 from multipaxos.trace.colours import GREEN, RED
 from multipaxos.trace.words.values import counted
@@ -298,10 +297,7 @@ def tell_failure(console: Console, run: Run) -> None:
         is_about_a_key = violation.rule == LINEARIZABILITY and not run.is_lockstep
         scene = scene_of(clients_view(run) if is_about_a_key else run)
         scene = excerpt(scene, since=violation.since, rows_max=ROWS_MAX, keeps_end=keeps_end)
-        console.print(draw_text(scene, width=width, wraps=True))
-        if marks := legend(scene).plain.replace("saved first", "saved"):
-            console.print(Text(f"Legend: {marks}", style="dim"))
-        console.print()
+        console.print(draw_with_legend(scene, width=width, wraps=True), end="\n\n")
     if violation.log:
         console.print("Its last lines of standard error:")
         console.print(textwrap.indent("\n".join(violation.log), "  "), end="\n\n")

@@ -10,6 +10,7 @@ from multipaxos.cli.parameters import file_option, number_option, real_number, r
 from multipaxos.instruments import diagram as drawing
 from multipaxos.instruments.cli.options import refuse_repeated, traces_argument
 from multipaxos.instruments.cli.page import Page
+from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.trace import TraceError
 
 WIDTH_MIN, WIDTH_MAX = 60, 400
@@ -76,5 +77,4 @@ def diagram(
     if mermaid_path is None and svg_path is None:
         page = Page()
         width = min(width or page.diagram_width, WIDTH_MAX)
-        page.console.print(drawing.draw_text(scene, width=width))
-        page.console.print(drawing.legend(scene))
+        page.console.print(draw_with_legend(scene, width=width))

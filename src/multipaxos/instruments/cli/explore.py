@@ -24,7 +24,8 @@ from multipaxos.instruments.cli.options import bug_named, bug_option, check_repl
 from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.processes import interrupt_at_end
 from multipaxos.instruments.cli.progress import status_line
-from multipaxos.instruments.diagram import collapse, draw_text, legend, stage
+from multipaxos.instruments.diagram import collapse, stage
+from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.instruments.exploration import engine
 from multipaxos.instruments.exploration.chain.case import chain_case, chain_parts
 from multipaxos.instruments.exploration.contents import UncopiableError, UnexploredChanceError
@@ -280,10 +281,7 @@ def _tell_counterexample(
         with writing(path):
             write_trace(path, events)
     page.say()
-    scene = collapse(stage(events))
-    page.console.print(draw_text(scene, width=page.diagram_width))
-    if marks := legend(scene):
-        page.console.print(marks)
+    page.console.print(draw_with_legend(collapse(stage(events)), width=page.diagram_width))
     if path is not None:
         page.say()
         page.say(f"wrote {path}")

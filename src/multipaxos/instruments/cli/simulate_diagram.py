@@ -1,12 +1,11 @@
 """Draws a simulated run that breaks an invariant, without the steps that do not matter."""
 
-import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from rich.text import Text
 
-from multipaxos.instruments.diagram import Scene, collapse, draw_text, legend, select, stage
+from multipaxos.instruments.diagram import Scene, collapse, select, stage
 from multipaxos.instruments.diagram.selection import (
     outlined_around,
     outlined_before,
@@ -16,6 +15,7 @@ from multipaxos.instruments.diagram.selection import (
     without_repeats,
 )
 from multipaxos.instruments.diagram.steps import Arrow, Note, Tip
+from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.instruments.invariants.names import (
     HARMLESS_COPY,
     LINEARIZABLE,
@@ -41,7 +41,7 @@ def diagram_of(
     """Yield the lines that draw what has led to the *violation*, and their legend."""
 
     def drawn(scene: Scene) -> list[Text]:
-        return [*draw_text(collapse(scene), width=width).split("\n")]
+        return [*draw_with_legend(collapse(scene), width=width).split("\n")]
 
     whole = with_short_halts(stage(events))
     scene = _with_blamed_step(_relevant_links(whole, plan, violation), whole, violation)
@@ -56,8 +56,6 @@ def diagram_of(
         scene = outlined_around(scene, violation.link)
         lines, left_out = drawn(scene), f"{left_out}, and most steps of other links"
     yield from _cut_off(lines)
-    if marks := legend(collapse(scene)):
-        yield marks
     if left_out:
         yield Text(f"Not drawn: {left_out}.", style="dim")
 
@@ -89,9 +87,8 @@ def _with_blamed_step(scene: Scene, whole: Scene, violation: InvariantViolation)
     arrived = [s for s in last_instant if isinstance(s, Arrow) and s.tip is Tip.ARRIVES]
     steps += [step for step in arrived[-1:] if step not in steps and not step.routine]
     steps.sort(key=lambda step: step.place)
-    server, _, deed = re.split("[,:;] ", violation.explanation)[0].partition(" ")
-    if server in scene.servers and violation.name != PROGRESS:
-        seconds, lives, words = broken.seconds, broken.lives, f"HERE: {deed}"
+    if server := violation.server:
+        seconds, lives, words = broken.seconds, broken.lives, f"HERE: {violation.deed}"
         steps.append(Note(seconds=seconds, lives=lives, server=server, words=words, kind="blamed"))
     return replace(scene, steps=(*steps, broken))
 

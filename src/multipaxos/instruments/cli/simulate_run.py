@@ -182,7 +182,7 @@ def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
 
         lines = diagram_of(cluster.trace.events, plan, violation, page.diagram_width)
     else:
-        lines = map(Text, run.redis.transcript(violation.explanation))
+        lines = map(Text, run.redis.transcript(violation))
     for line in lines:
         page.console.print(line)
     if bug is not None and bug.shortest and violation.name != bug.shortest[-1].breaks:

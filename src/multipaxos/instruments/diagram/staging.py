@@ -1,6 +1,7 @@
 """From trace events to the steps of a diagram."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from itertools import pairwise
 from typing import Any
 
 from multipaxos.instruments.diagram.index import (
@@ -66,8 +67,9 @@ class _Stager:
         broken = {event.fields["link"] for event in events if event.kind == "violated"}
         self.renewals = renewals_in(events) - broken
         """The links that are routine. One that breaks an invariant is not, whatever it holds."""
-        self._blame = str([event.fields for event in events if event.kind == "violated"])
-        """What the trace says about the invariants that were broken."""
+        acts = [(at, event.kind) for at, event in enumerate(events) if event.kind != "duplicated"]
+        self._blamed = {at for (at, _), (_, kind) in pairwise(acts) if kind == "violated"}
+        """The places of the events at which an invariant breaks."""
         self.link: int | None = None
         """The link that was announced last."""
         self.servers_in: dict[Life, set[str]] = {life: set() for life in CONDITIONS}
@@ -127,7 +129,7 @@ class _Stager:
         routine = self._routine_of_message(sent)
         if routine and sent.ended is None and self.index.sees_all:
             # A routine message cut off by the end of the trace is irrelevant, unless it is blamed.
-            if f"sends {message['type']} to {sent.receiver}" not in self._blame or sent.again:
+            if place not in self._blamed or sent.again:
                 return
             routine = ""
         if "proposal_id" in message and instance is not None:

@@ -39,7 +39,7 @@ BANNERS = {
 }
 """The character that fills each kind of banner, and its style."""
 LEGEND: Sequence[tuple[Callable[[DiagramStep], bool], str]] = (
-    (lambda step: isinstance(step, Arrow | Note) and step.saved, "# saved first"),
+    (lambda step: isinstance(step, Arrow | Note) and step.saved, "# saved"),
     (lambda step: isinstance(step, Arrow) and step.refused, "! refused"),
     (lambda step: isinstance(step, Arrow) and step.tip is Tip.LOST, "x lost"),
     (lambda step: isinstance(step, Arrow) and step.tag is not None, "~1 goes on at 1~"),
@@ -85,6 +85,12 @@ def draw_text(scene: Scene, *, width: int = WIDTH, wraps: bool = False) -> Text:
     """
     pen = _Pen(scene, lay_out(scene, width=width), wraps=wraps)
     return Text("\n").join(pen.lines())
+
+
+def draw_with_legend(scene: Scene, *, width: int, wraps: bool = False) -> Text:
+    """Return *scene* as :func:`draw_text` does, and below it the legend, if it has any marks."""
+    drawn, marks = draw_text(scene, width=width, wraps=wraps), legend(scene)
+    return Text.assemble(drawn, ("\nLegend: ", "dim"), marks) if marks else drawn
 
 
 class _Wrapper(textwrap.TextWrapper):

@@ -20,7 +20,7 @@ from multipaxos.instruments.invariants.shown import (
     shown_result,
     states_apart,
 )
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import InvariantViolation, blame
 from multipaxos.instruments.invariants.votes import Votes
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.flat import flat
@@ -55,12 +55,9 @@ class Applied:
         for decided in links:
             self._check_chosen(uid, decided)
             if not expected <= decided.number < until:
-                raise InvariantViolation(
-                    APPLIED_ONCE,
-                    decided.number,
-                    f"{uid} applied it where link {expected} was next: each link is applied once, "
-                    "in order",
-                )
+                deed = f"applied it where link {expected} was next"
+                why = ": each link is applied once, in order"
+                raise blame(APPLIED_ONCE, decided.number, uid, deed, why)
             expected = decided.number + 1
 
     def _check_chosen(self, uid: PeerID, decided: DecidedLink) -> None:
@@ -69,20 +66,17 @@ class Applied:
             self.extend()
             return
         if chosen is None:
-            raise InvariantViolation(
-                RESOLVED_MEANS_CHOSEN,
-                decided.number,
-                f"{uid} resolved {shown(decided.link)}, but it was not chosen: "
-                f"{self._accepted_so_far(decided.number)}",
-            )
+            deed = f"resolved {shown(decided.link)}"
+            why = f", but it was not chosen: {self._accepted_so_far(decided.number)}"
+            raise blame(RESOLVED_MEANS_CHOSEN, decided.number, uid, deed, why)
         if chosen.value is not decided.link and chosen.value != decided.link:
             resolved, right = shown_apart(decided.link, chosen.value)
-            raise InvariantViolation(
-                AGREEMENT,
-                decided.number,
-                f"{uid} resolved {resolved}, and {right} was chosen under "
-                f"{chosen.proposal_id}, accepted by {in_words(chosen.acceptors)}",
+            deed = f"resolved {resolved}"
+            why = (
+                f", and {right} was chosen under {chosen.proposal_id}, accepted by "
+                f"{in_words(chosen.acceptors)}"
             )
+            raise blame(AGREEMENT, decided.number, uid, deed, why)
 
     def _accepted_so_far(self, link: int) -> str:
         ballots = sorted(self.votes.record(link).ballots.items())
@@ -108,7 +102,7 @@ class Applied:
         if instance > self.model.length:
             self.position(uid, self.model.length + 1)
         if difference := self._difference(instance, snapshot, in_full=in_full):
-            raise InvariantViolation(APPLIED_ONCE, instance - 1, f"{uid} {difference}")
+            raise blame(APPLIED_ONCE, instance - 1, uid, difference)
 
     def _difference(self, instance: int, snapshot: Snapshot, *, in_full: bool) -> str:
         prefix = self.model.prefix(instance)
@@ -140,23 +134,18 @@ class Applied:
         before = instance - 1
         known = before < self.model.length or before in self.votes.chosen
         if not known and not self.votes.is_chosen_unseen(before):
-            raise InvariantViolation(
-                RESOLVED_MEANS_CHOSEN,
-                before,
-                f"{uid} treats it as decided, but nothing was chosen: "
-                f"{self._accepted_so_far(before)}",
-            )
+            deed = "treats it as decided"
+            why = f", but nothing was chosen: {self._accepted_so_far(before)}"
+            raise blame(RESOLVED_MEANS_CHOSEN, before, uid, deed, why)
 
     def value(self, uid: PeerID, instance: int, value: State) -> None:
         """I7, I9: check the *value* that *uid* took over with the links below *instance*."""
         self.position(uid, instance)
         if instance <= self.model.length and self.model.prefix(instance).value != value:
             held, right = states_apart(value, self.model.prefix(instance).value)
-            raise InvariantViolation(
-                APPLIED_ONCE,
-                instance - 1,
-                f"{uid} caught up with {held}; the chosen links give {right}",
-            )
+            deed = f"caught up with {held}"
+            why = f"; the chosen links give {right}"
+            raise blame(APPLIED_ONCE, instance - 1, uid, deed, why)
 
     def transfer(self, envelope: Envelope) -> None:
         """Check any links or state in *envelope*, whether or not its receiver will use them."""
@@ -178,12 +167,9 @@ class Applied:
             expected = Map({key: whole[key] for key in entries if key in whole})
         if entries != expected:
             sent, right = states_apart(entries, expected)
-            raise InvariantViolation(
-                APPLIED_ONCE,
-                part.at - 1,
-                f"{uid} sends {sent} in part {part.number} of the state after this link; "
-                f"that state has {right}",
-            )
+            deed = f"sends {sent} in part {part.number} of the state after this link"
+            why = f"; that state has {right}"
+            raise blame(APPLIED_ONCE, part.at - 1, uid, deed, why)
 
     # -- answers to clients ------------------------------------------------------------------------
 
@@ -223,11 +209,9 @@ class Applied:
             held = (
                 "nothing is chosen there" if chosen is None else f"it holds {shown(chosen.value)}"
             )
-            raise InvariantViolation(
-                RESOLVED_MEANS_CHOSEN,
-                outcome.link,
-                f"{uid} says that request {request_id} is in it, and {held}",
-            )
+            deed = f"says that request {request_id} is in it"
+            why = f", and {held}"
+            raise blame(RESOLVED_MEANS_CHOSEN, outcome.link, uid, deed, why)
         if isinstance(earlier, Chosen) and earlier.link != outcome.link:
             raise InvariantViolation(
                 APPLIED_ONCE,
@@ -245,19 +229,14 @@ class Applied:
         done = self.model.done.get(request_id)
         if done is None or done.link != outcome.link:
             there = "skipped in every link" if done is None else f"applied in link {done.link}"
-            raise InvariantViolation(
-                APPLIED_ONCE,
-                outcome.link,
-                f"{uid} answers {request_id} with this link, but the request was {there}",
-            )
+            deed = f"answers {request_id} with this link"
+            why = f", but the request was {there}"
+            raise blame(APPLIED_ONCE, outcome.link, uid, deed, why)
         told, explained = outcome.result, self._explained(outcome.link, done.result)
         if not any(same(told, one) or is_remembered_as(one, told) for one in explained):
-            raise InvariantViolation(
-                APPLIED_ONCE,
-                outcome.link,
-                f"{uid} answers {request_id} with {shown_result(told)}; by the chosen links it "
-                f"comes to {shown_result(done.result)}",
-            )
+            deed = f"answers {request_id} with {shown_result(told)}"
+            why = f"; by the chosen links it comes to {shown_result(done.result)}"
+            raise blame(APPLIED_ONCE, outcome.link, uid, deed, why)
 
     def _explained(self, link: int, result: Result) -> tuple[Result, ...]:
         """Return *result*, and what a server makes of it while the upgrade is not finished."""
@@ -276,13 +255,12 @@ class Applied:
         results = model.results_in(outcome.link, read)
         right = [one for result in results for one in self._explained(outcome.link, result)]
         if not any(same(outcome.result, result) for result in right):
-            raise InvariantViolation(
-                APPLIED_ONCE,
-                outcome.link,
-                f"{uid} answers the read {request_id} ({shown_command(read)}) with "
-                f"{shown_result(outcome.result)} as of it; by the chosen links it comes to "
-                f"{shown_result(right[0])}",
+            deed = (
+                f"answers the read {request_id} ({shown_command(read)}) with "
+                f"{shown_result(outcome.result)} as of it"
             )
+            why = f"; by the chosen links it comes to {shown_result(right[0])}"
+            raise blame(APPLIED_ONCE, outcome.link, uid, deed, why)
 
 
 def _sessions_apart(

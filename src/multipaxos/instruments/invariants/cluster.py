@@ -23,7 +23,12 @@ from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.promises import check_within_promise
 from multipaxos.instruments.invariants.quorums import QuorumsInUse
 from multipaxos.instruments.invariants.records import ChosenLink
-from multipaxos.instruments.invariants.violation import InvariantViolation, OnViolation, raise_it
+from multipaxos.instruments.invariants.violation import (
+    InvariantViolation,
+    OnViolation,
+    blame,
+    raise_it,
+)
 from multipaxos.instruments.invariants.votes import Votes
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.speed.pipelining import AcceptedEarly
@@ -216,14 +221,9 @@ class ServerCheck:
 
     def _check_forward(self, state: DurableState) -> None:
         if self.before is not None and state.instance < self.before.instance:
-            self.cluster.on_violation(
-                InvariantViolation(
-                    APPLIED_ONCE,
-                    state.instance,
-                    f"{self.uid} goes back to link {state.instance}; it was at link "
-                    f"{self.before.instance} before",
-                )
-            )
+            deed = f"goes back to link {state.instance}"
+            why = f"; it was at link {self.before.instance} before"
+            self.cluster.on_violation(blame(APPLIED_ONCE, state.instance, self.uid, deed, why))
 
     def _check_position(self, state: DurableState, *, is_counted: bool) -> None:
         acceptor, votes, link = state.acceptor, self.cluster.votes, state.instance

@@ -22,7 +22,7 @@ from multipaxos.chain.messages import Envelope
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.instruments.invariants.names import SAVED_BEFORE_SENT
 from multipaxos.instruments.invariants.shown import no_more_than
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import InvariantViolation, blame
 from multipaxos.instruments.invariants.votes import Votes
 from multipaxos.speed.pipelining import AcceptedEarly
 
@@ -66,11 +66,9 @@ def check_vote_saved(envelope: Envelope, saved: AcceptorState, uid: PeerID) -> N
 def check_acceptance_kept(link: int, before: ProposalID, now: ProposalID, uid: PeerID) -> None:
     """Check that *uid*, which announced the acceptance *before*, still has an acceptance *now*."""
     if now == LOWEST < before:
-        raise InvariantViolation(
-            SAVED_BEFORE_SENT,
-            link,
-            f"{uid} had accepted {before} and announced it, but has forgotten it",
-        )
+        deed = f"had accepted {before} and announced it"
+        why = ", but has forgotten it"
+        raise blame(SAVED_BEFORE_SENT, link, uid, deed, why)
 
 
 def _is_decided(link: int, votes: Votes) -> bool:
@@ -92,9 +90,6 @@ def _violation(uid: PeerID, envelope: Envelope, on_disk: str) -> InvariantViolat
     name = type(message).__name__
     number = getattr(message, "proposal_id", None)
     said = name if number is None else f"{name} {number}"
-    return InvariantViolation(
-        SAVED_BEFORE_SENT,
-        envelope.instance,
-        f"{uid} sends {said} to {envelope.receiver} before it saved that: {on_disk}. After a crash "
-        "it would not know what it said",
-    )
+    deed = f"sends {said} to {envelope.receiver} before it saved that"
+    why = f": {on_disk}. After a crash it would not know what it said"
+    return blame(SAVED_BEFORE_SENT, envelope.instance, uid, deed, why)

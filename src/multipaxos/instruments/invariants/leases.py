@@ -5,7 +5,7 @@ from collections.abc import Callable
 from composable_paxos import PeerID
 from multipaxos.instruments.invariants.names import ONE_READER
 from multipaxos.instruments.invariants.quorums import in_words
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import InvariantViolation, blame
 
 ROUNDING_SECONDS = 1e-6
 """The tolerance for rounding when the readings of two clocks are compared."""
@@ -55,10 +55,9 @@ def check_respected(
     Both durations are what remains now, in true time.
     """
     if respected_seconds + ROUNDING_SECONDS < trusted_seconds:
-        raise InvariantViolation(
-            ONE_READER,
-            None,
-            f"{master} trusts its lease for another {trusted_seconds:.4f} s, but {follower} "
-            f"respects it for only {respected_seconds:.4f} s: {follower} could help elect a second "
-            f"master while {master} still answers reads alone",
+        deed = f"trusts its lease for another {trusted_seconds:.4f} s"
+        why = (
+            f", but {follower} respects it for only {respected_seconds:.4f} s: {follower} could "
+            f"help elect a second master while {master} still answers reads alone"
         )
+        raise blame(ONE_READER, None, master, deed, why)

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from multipaxos.chain.messages import Answered, CatchUp, Decided, Envelope
 from multipaxos.instruments.invariants.names import NOTHING_AFTER_REMOVAL
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import blame
 from multipaxos.machines.charter import Charter
 from multipaxos.speed.parts import SnapshotPart
 
@@ -28,9 +28,6 @@ def check_receiver(envelope: Envelope, charter_before: Callable[[int], Charter |
             return
     charters = map(charter_before, (envelope.instance, max(1, newest)))
     if all(each is not None and each.member(envelope.receiver) is None for each in charters):
-        raise InvariantViolation(
-            NOTHING_AFTER_REMOVAL,
-            newest,
-            f"{envelope.sender} sends the data of this link to {envelope.receiver}, which is no "
-            "member",
-        )
+        deed = f"sends the data of this link to {envelope.receiver}"
+        why = ", which is no member"
+        raise blame(NOTHING_AFTER_REMOVAL, newest, envelope.sender, deed, why)

@@ -3,16 +3,15 @@
 from composable_paxos import LOWEST, PeerID, ProposalID
 from multipaxos.instruments.invariants.names import ACCEPTED_WITHIN_PROMISE, PROMISE_KEPT
 from multipaxos.instruments.invariants.shown import no_more_than, shown
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import blame
 
 
 def check_kept(link: int, before: ProposalID, now: ProposalID, uid: PeerID) -> None:
     """I3: the promise on the disk of *uid* is *now* at least what it was *before*."""
     if now < before:
         has = "no promise" if now == LOWEST else f"only {now}"
-        raise InvariantViolation(
-            PROMISE_KEPT, link, f"{uid} had promised {before} and has {has} on its disk now"
-        )
+        deed = f"had promised {before} and has {has} on its disk now"
+        raise blame(PROMISE_KEPT, link, uid, deed)
 
 
 def check_binding(
@@ -20,12 +19,9 @@ def check_binding(
 ) -> None:
     """I3: *uid*, which had *promised*, accepts nothing lower."""
     if accepted_id < promised:
-        raise InvariantViolation(
-            PROMISE_KEPT,
-            link,
-            f"{uid} accepted {shown(value)} under {accepted_id}, though it had promised "
-            f"{promised}, and with that to accept nothing lower",
-        )
+        deed = f"accepted {shown(value)} under {accepted_id}"
+        why = f", though it had promised {promised}, and with that to accept nothing lower"
+        raise blame(PROMISE_KEPT, link, uid, deed, why)
 
 
 def check_within_promise(
@@ -33,10 +29,6 @@ def check_within_promise(
 ) -> None:
     """I5: the accepted number on the disk of *uid* is at most the promised one."""
     if accepted_id > promised_id:
-        raise InvariantViolation(
-            ACCEPTED_WITHIN_PROMISE,
-            link,
-            f"{uid} has accepted {accepted_id} and knows of "
-            f"{no_more_than(promised_id, 'promise')}: a proposal between the two could still be "
-            "accepted",
-        )
+        deed = f"has accepted {accepted_id} and knows of {no_more_than(promised_id, 'promise')}"
+        why = ": a proposal between the two could still be accepted"
+        raise blame(ACCEPTED_WITHIN_PROMISE, link, uid, deed, why)

@@ -12,7 +12,7 @@ from typing import TypeAlias
 
 from composable_paxos import PeerID, Quorums
 from multipaxos.instruments.invariants.names import QUORUMS_INTERSECT
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import blame
 from multipaxos.machines.charter import Charter, Rules, quorums_of
 from multipaxos.trace.words.values import phrase
 
@@ -126,12 +126,12 @@ class QuorumsInUse:
                         self._violate(asker, promised_by, counter, apart)
 
     def _violate(self, asker: PeerID, promised_by: int, counter: PeerID, apart: int) -> None:
-        raise InvariantViolation(
-            QUORUMS_INTERSECT,
-            None,
-            f"{asker} takes the promises of {self.shown(promised_by)} for a quorum, and "
-            f"{counter} takes the acceptances of {self.shown(apart)} for one: no server is in both",
+        deed = f"takes the promises of {self.shown(promised_by)} for a quorum"
+        why = (
+            f", and {counter} takes the acceptances of {self.shown(apart)} for one: no server is "
+            "in both"
         )
+        raise blame(QUORUMS_INTERSECT, None, asker, deed, why)
 
     def shown(self, members: int) -> str:
         """Write *members* as people do: ``A, B and C``."""

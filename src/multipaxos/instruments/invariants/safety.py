@@ -12,7 +12,7 @@ from multipaxos.instruments.invariants.names import QUORUMS_INTERSECT, VALUE_IS_
 from multipaxos.instruments.invariants.quorums import QuorumsInUse, in_words
 from multipaxos.instruments.invariants.records import Ballot, LinkRecord
 from multipaxos.instruments.invariants.shown import shown, shown_apart
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import InvariantViolation, blame
 
 Numbered: TypeAlias = tuple[ProposalID, Ballot]
 
@@ -51,13 +51,15 @@ def check_meet(quorums: QuorumsInUse, link: int, asking: Numbered, accepted: Num
 
 
 def _too_few(quorums: QuorumsInUse, link: int, proposal_id: ProposalID, ballot: Ballot) -> None:
-    raise InvariantViolation(
-        QUORUMS_INTERSECT,
-        link,
-        f"{proposal_id.uid} asks to accept {shown(ballot.value)} under {proposal_id} with the "
-        f"promises of {quorums.shown(ballot.promises)} only: that is not a quorum, and "
-        f"{quorums.others(ballot.promises)} may have chosen another value without any of them",
+    deed = (
+        f"asks to accept {shown(ballot.value)} under {proposal_id} with the promises of "
+        f"{quorums.shown(ballot.promises)} only"
     )
+    why = (
+        f": that is not a quorum, and {quorums.others(ballot.promises)} may have chosen another "
+        "value without any of them"
+    )
+    raise blame(QUORUMS_INTERSECT, link, proposal_id.uid, deed, why)
 
 
 def check_safe(
@@ -92,18 +94,18 @@ def _unsafe(
     uid, value = proposal_id.uid, record.ballots[proposal_id].value
     binding = _highest_below(record, proposal_id, able)
     if binding is None or not quorums.may_ask(uid, able):
-        raise InvariantViolation(
-            VALUE_IS_SAFE,
-            link,
-            f"{uid} asks to accept {shown(value)} under {proposal_id}, which only "
-            f"{quorums.shown(able)} promised: {quorums.others(able)} may accept something lower",
+        deed = f"asks to accept {shown(value)} under {proposal_id}"
+        why = (
+            f", which only {quorums.shown(able)} promised: {quorums.others(able)} may accept "
+            "something lower"
         )
+        raise blame(VALUE_IS_SAFE, link, uid, deed, why)
     number, other = binding
     asked, accepted = shown_apart(value, other.value)
-    raise InvariantViolation(
-        VALUE_IS_SAFE,
-        link,
-        f"{uid} asks to accept {asked} under {proposal_id}. {quorums.shown(able)} promised that, "
-        f"and the highest that they had accepted is {accepted} under {number}, by "
-        f"{quorums.shown(other.accepted_by & able)}: only that is safe, for it may be chosen",
+    deed = f"asks to accept {asked} under {proposal_id}"
+    why = (
+        f". {quorums.shown(able)} promised that, and the highest that they had accepted is "
+        f"{accepted} under {number}, by {quorums.shown(other.accepted_by & able)}: only that is "
+        "safe, for it may be chosen"
     )
+    raise blame(VALUE_IS_SAFE, link, uid, deed, why)

@@ -178,8 +178,9 @@ class ServiceSteps(Steps):
             try:
                 self.read(s, p, command, called_at - 4 * ROUNDING_SECONDS, self.renewal_of(s, p))
             except InvariantViolation as violation:
-                explanation = f"{violation.explanation}. The read is {shown_command(command)}"
-                raise InvariantViolation(violation.name, number, explanation) from None
+                violation.explanation += f". The read is {shown_command(command)}"
+                violation.link = number
+                raise
 
     def _live(self, s: rules.Server, state: DurableState) -> None:
         first = self.model.first

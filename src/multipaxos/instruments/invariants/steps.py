@@ -16,7 +16,7 @@ from composable_paxos import AcceptorState, PeerID, Promise, ProposalID
 from multipaxos.instruments.invariants.names import STEPS_ALLOWED
 from multipaxos.instruments.invariants.quorums import QuorumsInUse, in_words
 from multipaxos.instruments.invariants.specification import rules
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import blame
 
 NONE, ONE = rules.NONE, rules.ONE
 NOBODY = rules.Run(uid="", is_named=True)
@@ -103,14 +103,13 @@ class Steps(rules.World):
     def require(self, rule: str, condition: bool, /) -> None:
         if not condition:
             s, number, verb, b = self.action
-            action = verb.format(_in_words(b))
-            explanation = f'{s.uid} {action}, against the rule "{rule}": {rules.RULES[rule]}'
+            why = f', against the rule "{rule}": {rules.RULES[rule]}'
             about, v = self._subject
             if about is self.action and v is not None:
-                explanation += self._values_around(v)
+                why += self._values_around(v)
             if facts := self._facts_for(rule, s):
-                explanation += f". {facts}"
-            raise InvariantViolation(STEPS_ALLOWED, number, explanation)
+                why += f". {facts}"
+            raise blame(STEPS_ALLOWED, number, s.uid, verb.format(_in_words(b)), why)
 
     def _facts_for(self, rule: str, s: rules.Server) -> str:  # noqa: C901, PLR0911 - a case for each rule
         """Return a sentence with the facts that the action of *s* conflicts with, if it has any."""

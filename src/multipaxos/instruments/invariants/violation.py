@@ -1,6 +1,6 @@
 """The exception that reports a broken invariant."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 from typing_extensions import override
@@ -14,12 +14,23 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
 
     *name* is one of :data:`multipaxos.instruments.invariants.names.NAMES`, and *link* the link
     concerned, if any. *explanation* says which servers, quorums, numbers and values conflict.
-    *first_link* is the oldest link that takes part in the conflict, if it is known. The exception
-    can be pickled, so that a campaign's workers can return it.
+    *first_link* is the oldest link that takes part in the conflict, if it is known. *calls* are
+    the names of the clients' calls that conflict. The exception can be pickled, so that a
+    campaign's workers can return it.
     """
 
+    server = ""
+    """The server whose step is to blame, if there is one."""
+    deed = ""
+    """What that server does, in a few words."""
+
     def __init__(
-        self, name: str, link: int | None, explanation: str, first_link: int | None = None
+        self,
+        name: str,
+        link: int | None,
+        explanation: str,
+        first_link: int | None = None,
+        calls: Sequence[str] = (),
     ) -> None:
         """Describe a violation of the invariant *name* at *link*."""
         super().__init__(name, link, explanation, first_link)
@@ -27,6 +38,7 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
         self.link = link
         self.explanation = explanation
         self.first_link = first_link
+        self.calls = calls
 
     @override
     def __str__(self) -> str:
@@ -43,6 +55,13 @@ class InvariantViolation(Exception):  # noqa: N818 - it is one, and the name say
             "explanation": self.explanation,
             "text": str(self),
         }
+
+
+def blame(name: str, link: int | None, server: str, deed: str, why: str = "") -> InvariantViolation:
+    """Return a violation by a *deed* of *server*. Its explanation continues with *why*."""
+    violation = InvariantViolation(name, link, f"{server} {deed}{why}")
+    violation.server, violation.deed = server, deed
+    return violation
 
 
 OnViolation: TypeAlias = Callable[[InvariantViolation], None]

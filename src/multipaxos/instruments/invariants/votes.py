@@ -22,7 +22,12 @@ from multipaxos.instruments.invariants.quorums import QuorumsInUse, in_words
 from multipaxos.instruments.invariants.records import Ballot, ChosenLink, LinkRecord
 from multipaxos.instruments.invariants.safety import check_asked, check_meet
 from multipaxos.instruments.invariants.shown import shown, shown_apart
-from multipaxos.instruments.invariants.violation import InvariantViolation, OnViolation, raise_it
+from multipaxos.instruments.invariants.violation import (
+    InvariantViolation,
+    OnViolation,
+    blame,
+    raise_it,
+)
 from multipaxos.machines.charter import Charter
 
 Ts = TypeVarTuple("Ts")
@@ -128,12 +133,9 @@ class Votes:
         known = self.record(link).early.get((proposal_id.uid, tag_of(value)))
         before = self.chosen.get(link - 1)
         if known and before and tag_of(before.value) != known[0].after:
-            self._violate(
-                ONE_VALUE_PER_NUMBER,
-                link,
-                f"{uid} accepts an early request although its condition is false: "
-                f"{proposal_id} may stand for another value now",
-            )
+            deed = "accepts an early request"
+            why = f" although its condition is false: {proposal_id} may stand for another value now"
+            self.on_violation(blame(ONE_VALUE_PER_NUMBER, link, uid, deed, why))
 
     def accepted_early(self, vote: EarlyVote, uid: PeerID, *, life: int) -> None:
         """Note a durable early *vote*, which counts once its condition is chosen."""
@@ -173,33 +175,27 @@ class Votes:
         if ballot is None or ballot.value is None or vote.value in (ballot.value, None):
             return
         counted, proposed = shown_apart(vote.value, ballot.value)
-        self._violate(
-            ONE_VALUE_PER_NUMBER,
-            link,
-            f"{learner} counts {vote.acceptor}'s acceptance of {vote.proposal_id} as a vote for "
-            f"{counted}, but that number stands for {proposed}",
-        )
+        deed = f"counts {vote.acceptor}'s acceptance of {vote.proposal_id} as a vote for {counted}"
+        why = f", but that number stands for {proposed}"
+        self.on_violation(blame(ONE_VALUE_PER_NUMBER, link, learner, deed, why))
 
     def announced(self, link: int, proposal_id: ProposalID, uid: PeerID) -> None:
         """I7: a quorum has accepted the proposal that, as *uid* tells others, decided *link*."""
         ballot = self.records.get(link, _NOTHING).ballots.get(proposal_id)
         if ballot is None or not self.quorums_on(link, ballot.value).chosen[ballot.accepted_by]:
-            self._violate(
-                RESOLVED_MEANS_CHOSEN,
-                link,
-                f"{uid} announces that {proposal_id} has decided it, but no quorum accepted that",
-            )
+            deed = f"announces that {proposal_id} has decided it"
+            why = ", but no quorum accepted that"
+            self.on_violation(blame(RESOLVED_MEANS_CHOSEN, link, uid, deed, why))
 
     def _check_owner(self, link: int, proposal_id: ProposalID, record: LinkRecord) -> None:
         for other, ballot in record.ballots.items():
             if other.number == 1 and other != proposal_id and ballot.value is not None:
-                self._violate(
-                    ONE_VALUE_PER_NUMBER,
-                    link,
-                    f"number 1 belongs to the one master of the link, and two used it: {other.uid} "
-                    f"for {shown(ballot.value)}, {proposal_id.uid} for "
-                    f"{shown(record.ballots[proposal_id].value)}",
+                said = (
+                    f"number 1 belongs to the one master of the link, and two used it: {other.uid}"
+                    f" for {shown(ballot.value)}, {proposal_id.uid} for "
+                    f"{shown(record.ballots[proposal_id].value)}"
                 )
+                self.on_violation(InvariantViolation(ONE_VALUE_PER_NUMBER, link, said))
 
     def _choose(self, link: int, proposal_id: ProposalID, ballot: Ballot) -> None:
         assert ballot.value is not None
@@ -247,12 +243,12 @@ class Votes:
         record = self.record(link)
         if record.voted.setdefault(uid, life) != life and not self._is_founded_by_all(link):
             promised = record.promised.get(uid, LOWEST)
-            self._violate(
-                PROMISE_KEPT,
-                link,
-                f"{uid} votes on {proposal_id} although it has lost its memory since it voted "
-                f"there: it had promised {promised}, and cannot know that",
+            deed = f"votes on {proposal_id}"
+            why = (
+                " although it has lost its memory since it voted there: it had promised "
+                f"{promised}, and cannot know that"
             )
+            self.on_violation(blame(PROMISE_KEPT, link, uid, deed, why))
 
     def _is_founded_by_all(self, link: int) -> bool:
         """
@@ -287,9 +283,6 @@ class Votes:
             check(*arguments)
         except InvariantViolation as violation:
             self.on_violation(violation)
-
-    def _violate(self, name: str, link: int, explanation: str) -> None:
-        self.on_violation(InvariantViolation(name, link, explanation))
 
 
 _NOTHING = LinkRecord()

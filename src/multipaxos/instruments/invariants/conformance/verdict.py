@@ -334,8 +334,7 @@ class _Checker:
             return [source.lines[0] for source in self.sources]
         if violation.name == LINEARIZABLE:
             named = self.feed.calls.lines
-            said = violation.explanation.split()
-            return [line for request in named if request in said for line in named[request]]
+            return [line for call in named if call in violation.calls for line in named[call]]
         if violation.link is None:
             return []
         return self.feed.by_link.get(violation.link, [])

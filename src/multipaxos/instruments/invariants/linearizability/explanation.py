@@ -32,13 +32,16 @@ def check_linearizable(history: History, machine: StateMachine | None = None) ->
     impasse = find_impasse(history, machine)
     if impasse is not None:
         for culprit in impasse.open_calls:
-            if reason := _why_not(culprit, impasse, machine):
-                raise InvariantViolation(LINEARIZABLE, culprit.link, reason)
-        link = impasse.open_calls[0].link
-        raise InvariantViolation(LINEARIZABLE, link, _in_general(impasse, machine))
+            if violation := _why_not(culprit, impasse, machine):
+                raise violation
+        raise _violation(_in_general(impasse, machine), *impasse.open_calls, *impasse.last_steps)
 
 
-def _why_not(read: Operation, impasse: Impasse, machine: StateMachine) -> str | None:
+def _violation(reason: str, *calls: Operation) -> InvariantViolation:
+    return InvariantViolation(LINEARIZABLE, calls[0].link, reason, calls=[o.name for o in calls])
+
+
+def _why_not(read: Operation, impasse: Impasse, machine: StateMachine) -> InvariantViolation | None:
     """Return what is wrong with *read* where it is clear who wrote what; else None."""
     history = _readable(impasse.part.operations, read, machine)
     if history is None:
@@ -46,29 +49,31 @@ def _why_not(read: Operation, impasse: Impasse, machine: StateMachine) -> str | 
     writes = [o for o in history if _put(o, read) is not _Put.UNTOUCHED]
     sources = [o for o in writes if _put(o, read) == read.result]
     if read.result is not None and not sources:
-        return f"{read}: nobody ever wrote that"
+        return _violation(f"{read}: nobody ever wrote that", read)
     if len(sources) > 1:
         return None
     if not sources:
         overwritten = [w for w in writes if w.known_at < read.called_at]
-        return _stale(read, "what was there at first", overwritten)
+        return _stale(read, sources, overwritten)
     (source,) = sources
     if source.called_at > read.returned_at:
-        return f"{read} came before it was written: {source}"
+        return _violation(f"{read} came before it was written: {source}", read, source)
     later = [w for w in writes if source.known_at < w.called_at and w.known_at < read.called_at]
-    return _stale(read, f"what {source} wrote", later) or _inverted(read, source, writes, history)
+    return _stale(read, sources, later) or _inverted(read, source, writes, history)
 
 
-def _stale(read: Operation, what: str, overwritten: list[Operation]) -> str | None:
+def _stale(read: Operation, sources: History, overwritten: History) -> InvariantViolation | None:
     if not overwritten:
         return None
     newest = max(overwritten, key=lambda o: o.called_at)
-    return f"{read} is stale: it returned {what}, and {newest} had overwritten that before"
+    what = f"what {sources[0]} wrote" if sources else "what was there at first"
+    reason = f"{read} is stale: it returned {what}, and {newest} had overwritten that before"
+    return _violation(reason, read, newest, *sources)
 
 
 def _inverted(
     read: Operation, source: Operation, writes: list[Operation], history: list[Operation]
-) -> str | None:
+) -> InvariantViolation | None:
     """Find an earlier read that saw a newer value."""
     for other in history:
         if (
@@ -79,10 +84,11 @@ def _inverted(
             continue
         newer = [w for w in writes if _put(w, read) == other.result]
         if len(newer) == 1 and source.known_at < newer[0].called_at:
-            return (
+            reason = (
                 f"{read} went back in time: {other} had returned the newer value before, "
                 f"which {newer[0]} wrote after {source}"
             )
+            return _violation(reason, read, other, source, *newer)
     return None
 
 

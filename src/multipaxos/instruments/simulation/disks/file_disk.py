@@ -11,7 +11,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DurableState
 from multipaxos.instruments.invariants.names import SAVED_BEFORE_SENT
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import blame
 from multipaxos.instruments.simulation.disks.disk import PowerCut, SimulatedDisk
 from multipaxos.instruments.simulation.disks.file_system import SimulatedFileSystem
 from multipaxos.runtime.ports import Storage, StorageError
@@ -84,11 +84,9 @@ class FileDisk(SimulatedDisk):
             if (found, storage.saves) == (state, saves):
                 return
             why = f"would load {found} as save {storage.saves}, not {state} as save {saves}"
-        raise InvariantViolation(
-            SAVED_BEFORE_SENT,
-            state.instance,
-            f"{self._uid} has saved its state, but after a restart it {why}",
-        )
+        deed = "has saved its state"
+        because = f", but after a restart it {why}"
+        raise blame(SAVED_BEFORE_SENT, state.instance, self._uid, deed, because)
 
     @override
     def wipe(self) -> None:

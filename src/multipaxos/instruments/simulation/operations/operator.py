@@ -13,7 +13,7 @@ from random import Random
 
 from composable_paxos import PeerID
 from multipaxos.instruments.invariants.names import HARMLESS_COPY, PROGRESS
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import InvariantViolation, blame
 from multipaxos.instruments.simulation.cluster import SimulatedCluster, SimulatedServer
 from multipaxos.machines.charter import MULTIPAXOS, Charter
 from multipaxos.machines.state_machine import Command
@@ -123,8 +123,8 @@ class OnCall:
         chain_id = server.replica.chain_id
         for copy in [chain.name for chain in cluster.chains.known.values() if chain.is_copy]:
             if copy != chain_id and copy in reason:
-                said = f"{server.uid} halts, because it takes the copy {copy} for its successor"
-                raise InvariantViolation(HARMLESS_COPY, None, said)
+                why = f", because it takes the copy {copy} for its successor"
+                raise blame(HARMLESS_COPY, None, server.uid, "halts", why)
         is_astray = chain_id not in ("", cluster.chains.current.name)
         is_replaced = server.disk.is_old_copy and not server.replica.is_member
         if is_astray or is_replaced:

@@ -27,7 +27,7 @@ from multipaxos.chain.links import Chosen, Code, DurableState, Outcome, Refused
 from multipaxos.chain.messages import USERS_RELEASE
 from multipaxos.instruments.invariants.names import AGREEMENT, NEWEST_USERS, ONE_CHAIN, PROGRESS
 from multipaxos.instruments.invariants.quorums import in_words
-from multipaxos.instruments.invariants.violation import InvariantViolation
+from multipaxos.instruments.invariants.violation import InvariantViolation, blame
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.instruments.simulation.nemesis.injector import Nemesis
 from multipaxos.instruments.simulation.nemesis.majorities import (
@@ -344,12 +344,9 @@ class Runbook:
                 # former member may have been wiped meanwhile, and is allowed to create its own log.
                 new = [chain for name, chain in cluster.chains.known.items() if name not in earlier]
                 if any(uid in chain.founders for chain in new):
-                    raise InvariantViolation(
-                        AGREEMENT,
-                        0,
-                        f"{uid} has lost its state and founded a second chain, although "
-                        f"{in_words(self._voting())} were up and could reach it",
-                    )
+                    deed = "has lost its state and founded a second chain"
+                    why = f", although {in_words(self._voting())} were up and could reach it"
+                    raise blame(AGREEMENT, 0, uid, deed, why)
 
     def _back_up(self) -> Procedure:
         self._backup = self.cluster.servers[self._rng.choice(self._voting())].disk.state

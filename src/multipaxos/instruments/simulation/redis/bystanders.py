@@ -77,7 +77,8 @@ class Bystanders:
             is_late = call.returned is None and key.encode() in call.requests[0]
             if is_late and connection.is_open and not self._is_held(key):
                 wrong = f"{connection.name} waits for a slow script with {shown_call(call)}"
-                raise InvariantViolation(NO_NEEDLESS_WAIT, None, f"{wrong}, on another key")
+                wrong += ", on another key"
+                raise InvariantViolation(NO_NEEDLESS_WAIT, None, wrong, calls=[call.name])
 
     def _is_held(self, key: str) -> bool:
         """

@@ -82,6 +82,11 @@ class RecordedCall:
     """When the last reply came; None if it has not come."""
 
     @property
+    def name(self) -> str:
+        """What tells it from all other calls of the run."""
+        return f"{self.connection.name}/{self.called.order}"
+
+    @property
     def is_transaction(self) -> bool:
         """Whether this is a MULTI ... EXEC transaction, rather than a single command."""
         return len(self.requests) > 1

@@ -41,7 +41,7 @@ from multipaxos.instruments.simulation.redis.judge.reports import (
     report_of_subscribers,
     reports_of_master,
 )
-from multipaxos.instruments.simulation.redis.judge.shown import shown_call, shown_start
+from multipaxos.instruments.simulation.redis.judge.shown import shown_call
 from multipaxos.instruments.simulation.redis.judge.single_copy import SingleCopy
 from multipaxos.instruments.simulation.redis.judge.verdict import Verdict
 from multipaxos.instruments.simulation.redis.lost_replies import LostReplies
@@ -51,7 +51,10 @@ from multipaxos.instruments.simulation.redis.proxy import SimulatedProxy
 from multipaxos.instruments.simulation.redis.record import Connection, Record, Route
 from multipaxos.instruments.simulation.redis.stale_reads import StaleReads
 from multipaxos.instruments.simulation.redis.surroundings import WALL_CLOCKS, RunSurroundings
-from multipaxos.instruments.simulation.redis.transcripts import has_word_of, is_named, transcript_of
+from multipaxos.instruments.simulation.redis.transcripts import (
+    is_related,
+    transcript_of,
+)
 from multipaxos.instruments.simulation.redis.visitors import Visitors
 from multipaxos.instruments.simulation.servers.processes import Process
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
@@ -363,11 +366,12 @@ class RedisRun:
             self._cluster.run_for(10 * POLL_SECONDS)
         who = last.connection.name if last else "a Redis client"
         what = f"{who} is not served in {SERVED_SECONDS_MAX:g} s of peace"
-        what += f", and last sent {shown_call(last)} {shown_start(last)}" if last else ""
+        what += f", and last sent {shown_call(last)}" if last else ""
         newer = [*chosen.values()][links_before:]
         links = Counter(shown(one.value) or "nothing" for one in newer)
         instead = ", ".join(f"{count} of {link}" for link, count in links.most_common(3))
-        raise InvariantViolation(PROGRESS, None, f"{what}. Links meanwhile: {instead or 'none'}")
+        what += f". Links meanwhile: {instead or 'none'}"
+        raise InvariantViolation(PROGRESS, None, what, calls=[last.name] if last else ())
 
     def _await(self, condition: Callable[[], bool]) -> None:
         """
@@ -447,28 +451,26 @@ class RedisRun:
         for connection in self.record.connections:
             check_backup(connection, self._applied.model, self._excuses)
 
-    def transcript(self, explanation: str = "") -> list[str]:
+    def transcript(self, violation: InvariantViolation | None = None) -> list[str]:
         """
         Return a heading, followed by lines that show the clients' calls and the faults.
 
-        *explanation* is the message that describes why the run failed. If it names a call, that
-        call is marked, and only the calls that may bear on it are shown.
-
-        The calls of :meth:`finish` are the same in every run. They are shown only if they are
-        named, share a word with *explanation*, or were under way when the run failed.
+        The calls that a *violation* blames are marked, and only those that bear on them are shown.
+        The calls of :meth:`finish` are the same in every run, and most are left out.
         """
-        recent = self._cluster.time.now - UNDER_WAY_SECONDS
-        calls = (
+        calls, recent = self.record.calls(), self._cluster.time.now - UNDER_WAY_SECONDS
+        blamed = [call for call in calls if violation and call.name in violation.calls]
+        link = violation.link if violation and not blamed else None
+        shown_calls = [
             call
-            for call in self.record.calls()
+            for call in calls
             if call.called.seconds < self._plan.seconds
-            or is_named(call, explanation)
-            or has_word_of(explanation, call)
+            or any(is_related(call, other) for other in blamed)
+            or (link and call.returned and call.called.links <= link < call.returned.links)
             or (call.returned is None and call.called.seconds > recent)
-        )
+        ] or calls[-LAST_CALLS:]
         turns = [turn for proxy in self._proxies for turn in proxy.turns]
-        shown_calls = [*calls] or self.record.calls()[-LAST_CALLS:]
-        return transcript_of(shown_calls, self._nemesis.struck, turns, explanation)
+        return transcript_of(shown_calls, self._nemesis.struck, turns, blamed)
 
     def summary(self) -> str:
         """Say how many connections and calls the Redis clients have made."""

@@ -4,17 +4,11 @@ Shows a run with Redis clients as text: a line for each call and each fault, in 
 A *call* is one command or one transaction that a client has sent.
 """
 
-import re
 from collections.abc import Sequence
 from itertools import chain
 from math import inf
 
-from multipaxos.instruments.simulation.redis.judge.shown import (
-    SENT_AT,
-    shown_call,
-    shown_exchange,
-    shown_start,
-)
+from multipaxos.instruments.simulation.redis.judge.shown import shown_exchange
 from multipaxos.instruments.simulation.redis.record import RecordedCall
 from multipaxos.instruments.simulation.workloads.redis.declared import FILLINGS, KEYS, key_of
 from multipaxos.instruments.simulation.workloads.redis.visits import CHANNELS, PATTERNS
@@ -29,32 +23,26 @@ _ON_ALL_KEYS = frozenset({b"FLUSHDB", b"FLUSHALL"})
 _ACROSS_DATABASES = frozenset({b"FLUSHALL", b"MOVE", b"COPY", b"SELECT"})
 
 
-def is_named(call: RecordedCall, explanation: str) -> bool:
-    """Tell whether the *explanation* of a failure is about *call*."""
-    is_like_it = f"{call.connection.name} " in explanation and shown_call(call) in explanation
-    is_dated = f"{shown_call(call)} {SENT_AT}" in explanation
-    return is_like_it and (not is_dated or shown_start(call) in explanation)
-
-
-def has_word_of(explanation: str, call: RecordedCall) -> bool:
-    """Tell whether a key or a message of *call* is an English word that *explanation* has too."""
-    words = {*re.findall(rb"[a-z]{4,}", explanation.encode(errors="replace"))}
-    return bool(words & _words(call))
+def is_related(call: RecordedCall, blamed: RecordedCall) -> bool:
+    """Tell whether *call* overlaps the start of *blamed*, begins alike, or may publish to it."""
+    if _words(call) & _CHANNELS:
+        return bool(_words(blamed) & _CHANNELS)
+    is_under_way = call.called.seconds <= blamed.called.seconds <= _end_of(call)
+    return is_under_way or call.requests[0][1:2] == blamed.requests[0][1:2]
 
 
 def transcript_of(
     calls: Sequence[RecordedCall],
     faults: Sequence[tuple[float, str]],
     turns: Sequence[tuple[float, str]],
-    explanation: str,
+    named: Sequence[RecordedCall],
 ) -> list[str]:
     """
     Return a heading, and a line for each of the *calls* and *faults*. A fault comes with its time.
 
-    The calls that *explanation* names are marked. Those that hardly bear on them are only counted.
+    The *named* calls are marked. Those that hardly bear on them are only counted.
     The *turns* of the proxies to other servers are shown if they fall into a call.
     """
-    named = [call for call in calls if is_named(call, explanation)]
     working = [call for call in calls if call in named or call.requests[0][0] not in _SETTING_UP]
     shown = _relevant(working, named) if named else working
     lines = [(at, f"{at:.3f} fault: {what}") for at, what in faults]

@@ -16,7 +16,7 @@ from multipaxos.instruments.invariants.model import ChainModel
 from multipaxos.instruments.invariants.names import LINEARIZABLE, NO_INTERRUPTION
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.redis.judge.excuses import Excuses
-from multipaxos.instruments.simulation.redis.judge.shown import shown_result
+from multipaxos.instruments.simulation.redis.judge.shown import wrong_reply
 from multipaxos.instruments.simulation.redis.record import Connection, RecordedCall
 from multipaxos.instruments.simulation.workloads.redis.visits import BACKUP
 from multipaxos.machines.charter import version_of_machine
@@ -55,7 +55,7 @@ def _check_refusal(call: RecordedCall, excuses: Excuses) -> None:
     error = str(call.replies[0])
     lacks_right = error.startswith("NOPERM") and call.connection.route.user == "limited"
     if not (lacks_right or error.startswith(_REFUSALS) or excuses.for_error(call)):
-        raise InvariantViolation(NO_INTERRUPTION, None, f"{shown_result(call)}, without a reason")
+        raise wrong_reply(NO_INTERRUPTION, call)
 
 
 def _wrong_in_header(beginning: RecordedCall, first_part: RecordedCall, model: ChainModel) -> str:

@@ -8,7 +8,7 @@ after each later link. This checks the invariants I16 and I17 in docs/reference/
 
 import json
 from collections import defaultdict
-from functools import cache
+from functools import cache, partial
 
 from multipaxos.instruments.invariants.names import NO_GAP, NO_SILENT_WAIT
 from multipaxos.instruments.invariants.violation import InvariantViolation
@@ -35,6 +35,7 @@ class Watchers:
         """Check the changes that a client received after its successful MULTIPAXOS WATCH *call*."""
         connection, database = call.connection, call.connection.route.database
         watcher = f"the {shown_call(call)} of {connection.name}"
+        violation = partial(InvariantViolation, calls=[call.name])
         first = int(call.requests[0][2])
         changes: dict[int, list[tuple[bytes, bytes]]] = defaultdict(list)
         # Both a change and a heartbeat name a link, and so prove that earlier links are complete.
@@ -43,7 +44,7 @@ class Watchers:
             if kind == b"change":
                 link, index, key, value = words
                 if (link, index) < newest or link == first:
-                    raise InvariantViolation(NO_GAP, link, f"{watcher} gets a change out of order")
+                    raise violation(NO_GAP, link, f"{watcher} gets a change out of order")
                 changes[link].append((key, value))
                 newest = link, index + 1
             elif kind == b"beat":
@@ -56,10 +57,10 @@ class Watchers:
                 ^ _followed(call, self._strings_after(link, database)).items()
             ):
                 key = shown_replies([min(wrong)[0]])
-                raise InvariantViolation(NO_GAP, link, f"{watcher} has a wrong value for {key}")
+                raise violation(NO_GAP, link, f"{watcher} has a wrong value for {key}")
         has_ended = connection.is_orphaned or any(one[0] == b"gap" for one in connection.changes)
         if connection.is_open and not has_ended and newest[0] < self._links_due:
-            raise InvariantViolation(NO_SILENT_WAIT, None, f"{watcher} has fallen silent")
+            raise violation(NO_SILENT_WAIT, None, f"{watcher} has fallen silent")
 
     def _find_strings(self, link: int, database: int) -> Strings:
         """Return the strings in a *database* after *link*."""

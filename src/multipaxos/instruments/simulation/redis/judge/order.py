@@ -353,8 +353,9 @@ class Ordering:
         has_data = isinstance(call.replies[-1], list | bytes)
         is_pop = has_data and self._copy.wait_of(call) and call.requests[0][0] != b"XREAD"
         link = self._step(at - 1).link if at else None
-        explanation = f"{shown_result(call)}, but {self._why_not(call, at)}"
-        return InvariantViolation(ONE_TAKER if is_pop else LINEARIZABLE, link, explanation)
+        wrong = f"{shown_result(call)}, but {self._why_not(call, at)}"
+        calls = [each.name for each in (call, watches.watch_before(call)) if each]
+        return InvariantViolation(ONE_TAKER if is_pop else LINEARIZABLE, link, wrong, calls=calls)
 
     def _likely_caller(self, candidate: Candidate, at: int) -> RecordedCall | None:
         """Return an unplaced call whose first write would be the next step, if there is one."""

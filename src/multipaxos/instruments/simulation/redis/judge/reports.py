@@ -14,7 +14,7 @@ from multipaxos.instruments.simulation.cluster import CLUSTER
 from multipaxos.instruments.simulation.redis.judge.shown import (
     shown_call,
     shown_replies,
-    shown_result,
+    wrong_reply,
 )
 from multipaxos.instruments.simulation.redis.judge.single_copy import fits
 from multipaxos.instruments.simulation.redis.record import Record, RecordedCall
@@ -63,7 +63,6 @@ def check_report(call: RecordedCall, expected: Expected) -> None:
     replies = [expected[call.requests[0]]]
     if call.returned is None:
         wrong = f"{call.connection.name} has no reply to {shown_call(call)}"
-        raise InvariantViolation(NO_SILENT_WAIT, None, wrong)
+        raise InvariantViolation(NO_SILENT_WAIT, None, wrong, calls=[call.name])
     if not fits(call.replies, replies):
-        wrong = f"{shown_result(call)}, but the truth is {shown_replies(replies)}"
-        raise InvariantViolation(LINEARIZABLE, None, wrong)
+        raise wrong_reply(LINEARIZABLE, call, f"but the truth is {shown_replies(replies)}")

@@ -30,7 +30,8 @@ def check_script_caches(calls: Sequence[RecordedCall], excuses: Excuses) -> None
                 for earlier in with_source[digest]:
                     if _has_cached(earlier, call, excuses):
                         wrong = f"{shown_result(call)}, after {shown_result(earlier)}"
-                        raise InvariantViolation(NO_INTERRUPTION, None, wrong)
+                        names = call.name, earlier.name
+                        raise InvariantViolation(NO_INTERRUPTION, None, wrong, calls=names)
 
 
 def _has_cached(earlier: RecordedCall, call: RecordedCall, excuses: Excuses) -> bool:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Any
 
+from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.redis.record import RecordedCall
 from multipaxos.instruments.simulation.redis.replies import Typed
 from multipaxos.instruments.simulation.workloads.redis.declared import Words
@@ -10,7 +11,6 @@ from multipaxos.instruments.simulation.workloads.redis.scripts import BY_FIRST_A
 
 WORD_BYTES_MAX = 24
 CHARACTERS_MAX = 400
-SENT_AT = "(sent at "
 
 
 def shown_requests(requests: Iterable[Words]) -> str:
@@ -32,12 +32,12 @@ def shown_replies(replies: list[Any]) -> str:
 def shown_result(call: RecordedCall) -> str:
     """Return a sentence that says which client has got which reply to *call*."""
     got = f"{call.connection.name} gets {shown_replies(call.replies)} for {shown_call(call)}"
-    return f"{got} {shown_start(call)}"
+    return f"{got} (sent at {call.called.seconds:.3f})"
 
 
-def shown_start(call: RecordedCall) -> str:
-    """Say when *call* was sent, which tells it from the same client's equal calls."""
-    return f"{SENT_AT}{call.called.seconds:.3f})"
+def wrong_reply(name: str, call: RecordedCall, why: str = "without a reason") -> InvariantViolation:
+    """Return the violation of the invariant *name* by the reply to *call*."""
+    return InvariantViolation(name, None, f"{shown_result(call)}, {why}", calls=[call.name])
 
 
 def shown_exchange(call: RecordedCall) -> str:

@@ -32,7 +32,7 @@ from multipaxos.instruments.simulation.redis.judge.script_caches import check_sc
 from multipaxos.instruments.simulation.redis.judge.shown import (
     shown_call,
     shown_replies,
-    shown_result,
+    wrong_reply,
 )
 from multipaxos.instruments.simulation.redis.judge.single_copy import OK, SingleCopy
 from multipaxos.instruments.simulation.redis.record import Connection, Record, RecordedCall
@@ -135,8 +135,7 @@ class Verdict:
         """Check that *call* did not get one of OUR_OWN_ERRORS without an excuse (invariant I18)."""
         reply = call.replies[-1]
         if isinstance(reply, Exception) and str(reply).startswith(OUR_OWN_ERRORS):
-            wrong = f"{shown_result(call)}, without a reason"
-            raise InvariantViolation(NO_INTERRUPTION, None, wrong)
+            raise wrong_reply(NO_INTERRUPTION, call)
 
     def _check_timeout(self, call: RecordedCall) -> None:
         """Check that a blocking command gives nil only after its timeout (invariant I11)."""
@@ -147,8 +146,7 @@ class Verdict:
             and call.replies[-1] in NILS
             and not 0 < wait.seconds <= seconds * (1 + CLOCK_ERROR)
         ):
-            wrong = f"{shown_result(call)}, after only {seconds:.3f} s"
-            raise InvariantViolation(LINEARIZABLE, None, wrong)
+            raise wrong_reply(LINEARIZABLE, call, f"after only {seconds:.3f} s")
 
     def _check_dates(self) -> None:
         """Check that a script's PXAT or EXPIREAT counts from the time that the script saw (I11)."""
@@ -180,7 +178,7 @@ class Verdict:
             call = lost[0].call
             popped = f"{call.connection.name} never got what its {shown_call(call)} has popped"
             why = f"and nobody has put that back with {shown_command(lost[0].undo)}"
-            raise InvariantViolation(ONE_TAKER, None, f"{popped}, {why}")
+            raise InvariantViolation(ONE_TAKER, None, f"{popped}, {why}", calls=[call.name])
 
     def _may_be_lost(self, pop: UnclaimedPop) -> bool:
         """Tell whether the element of *pop* was lost in one of the cases that the manual allows."""
@@ -208,7 +206,7 @@ class Verdict:
             if call.returned is None:
                 if connection.is_open and not self._may_still_wait(call):
                     wrong = f"{connection.name} has no reply to {shown_call(call)}"
-                    raise InvariantViolation(NO_SILENT_WAIT, None, wrong)
+                    raise InvariantViolation(NO_SILENT_WAIT, None, wrong, calls=[call.name])
                 return  # The connection's later calls wait behind this one, so skip them.
             if call.requests[0][0].endswith(b"SUBSCRIBE"):
                 if not self.excuses.for_error(call):
@@ -225,8 +223,7 @@ class Verdict:
             if call.replies == [OK]:
                 watchers.check(call)
             elif not str(call.replies[0]).startswith("GAP"):
-                wrong = f"{shown_result(call)}, without a reason"
-                raise InvariantViolation(NO_INTERRUPTION, None, wrong)
+                raise wrong_reply(NO_INTERRUPTION, call)
 
     def _may_still_wait(self, call: RecordedCall) -> bool:
         """Tell whether *call* may still be blocked: it has a long timeout and no data yet."""
@@ -259,11 +256,11 @@ class Verdict:
         starts = [at for at in range(latest_start + 1) if messages[at : at + len(heard)] == heard]
         subscriber = f"{connection.name} has sent {shown_call(subscription)}. It"
         if not starts:
-            wrong = _first_difference(heard, published, latest_start)
-            raise InvariantViolation(NO_GAP, None, f"{subscriber} gets {wrong}")
+            wrong = f"{subscriber} gets {_first_difference(heard, published, latest_start)}"
+            raise InvariantViolation(NO_GAP, None, wrong, calls=[subscription.name])
         if connection.is_open and (missing := messages[starts[-1] + len(heard) :]):
             wrong = f"{subscriber} is still subscribed, but lacks {_shown_message(missing[0])}"
-            raise InvariantViolation(NO_SILENT_WAIT, None, wrong)
+            raise InvariantViolation(NO_SILENT_WAIT, None, wrong, calls=[subscription.name])
 
     def _published_for(self, subscription: RecordedCall) -> list[_Published]:
         """Return all messages of the run that match the channel or pattern of *subscription*."""
