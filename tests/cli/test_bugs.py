@@ -2,6 +2,7 @@
 
 import json
 import re
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -10,8 +11,11 @@ from click.testing import CliRunner, Result
 from multipaxos.cli import main
 from multipaxos.instruments.bugs import BUGS, Bug
 from multipaxos.instruments.bugs.acceptors import PromisesWithoutRecord
+from multipaxos.instruments.bugs.beginners import FOR_BEGINNERS
 from multipaxos.instruments.cli.bugs import code_of
 from multipaxos.instruments.cli.page import TEXT_WIDTH_MIN
+from multipaxos.instruments.simulation.manual_network import NoSuchMessageError
+from multipaxos.instruments.simulation.stage import Stage
 
 ALL = [pytest.param(bug, id=bug.name) for bug in BUGS.values()]
 
@@ -28,7 +32,8 @@ def test_the_list_has_a_line_for_each_bug() -> None:
     head, *lines = result.output.splitlines()
     assert result.exit_code == 0
     assert head.split() == ["bug", "breaks", "what", "it", "does"]
-    assert [line.split()[0] for line in lines] == list(BUGS)
+    names = [line.split()[0] for line in lines if line and not line.endswith(":")]
+    assert (names[:10], sorted(names)) == ([*FOR_BEGINNERS], sorted(BUGS))
     assert max(map(len, (head, *lines))) <= 80
     assert re.search(
         r"^own-value +I4 I1 +Sends its own value, whatever was", result.output, re.MULTILINE
@@ -58,6 +63,55 @@ def test_the_description_of_a_bug_is_complete(bug: Bug) -> None:
     code = code_of(bug).splitlines()
     assert lines[-len(code) :] == code
     assert max(map(len, lines[: -len(code)])) <= 80
+
+
+@pytest.mark.parametrize("name", FOR_BEGINNERS)
+def test_a_bug_for_beginners_shows_its_harm_first(name: str) -> None:
+    """In at most 40 lines, in which nobody uses the master's number."""
+    ending = {
+        "resolved-at-once": r'client-1: ok, link 1(.|\n)*link 1 is chosen: "y".*\n.*link 1 = "y"',
+        "retry-without-id": r"ok 2, link 2",
+        "read-from-anybody": r'client-2: ok, link 2.*\n.*get.*\n.*ok "x"',
+    }.get(name, "chosen AGAIN")
+
+    shown = run(name).output.partition("\nmistake")[0]
+
+    assert re.search(rf"{ending}.*\nLegend", shown)
+    assert len(shown.splitlines()) <= 40
+    assert not re.search(r"\b1\.[A-E]", shown)
+
+
+@pytest.mark.parametrize("name", FOR_BEGINNERS)
+def test_the_same_script_does_no_harm_without_the_bug(name: str) -> None:
+    """Correct servers send other messages, or wait."""
+    stage = Stage(tolerant=True)
+
+    with suppress(NoSuchMessageError):
+        for command in FOR_BEGINNERS[name].script.splitlines():
+            stage.perform(command.strip())
+
+    assert not stage.cluster.violations
+    assert not [
+        e for e in stage.events if e.kind == "returned" and e.fields["client"] == "client-3"
+    ]
+
+
+def test_a_report_points_to_the_harm_and_keeps_three_servers() -> None:
+    """Two servers could break the rule, but never choose two values."""
+    report = (
+        CliRunner().invoke(main, ["simulate", "--bug", "doubled-promise", "--seed", "1"]).output
+    )
+
+    assert "The smallest run found that shows it: 3 servers" in report
+    assert "\nmultipaxos bugs doubled-promise\n" in report
+
+
+def test_the_explorer_leaves_number_one_to_the_master() -> None:
+    """An Accept under number 1 needs no promises, so it would be no mistake."""
+    report = CliRunner().invoke(main, ["explore", "--bug", "no-phase-one"]).output
+
+    assert "Accept 2.A" in report
+    assert not re.search(r"\b1\.[A-E]", report)
 
 
 def test_the_code_is_shown_without_its_docstring() -> None:

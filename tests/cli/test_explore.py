@@ -36,7 +36,7 @@ def test_a_violation_is_reported_drawn_and_saved(tmp_path: Path) -> None:
 
     assert result.exit_code == 1
     assert "I1 Agreement is broken at link 1, after 8 steps." in result.stdout
-    assert "x under 1.A, accepted by A and B, and y under 2.B" in " ".join(result.stdout.split())
+    assert "x under 2.A, accepted by A and B, and y under 3.B" in " ".join(result.stdout.split())
     assert "at step 1" in result.stdout
     assert result.stdout.count("link 1 is chosen") == 2
     header, *events = read_trace(path)

@@ -32,7 +32,7 @@ from multipaxos.composition import (
     strategy_names,
     timers_of,
 )
-from multipaxos.instruments.bugs import BUGS
+from multipaxos.instruments.bugs.registry import grouped
 from multipaxos.instruments.cli.bugs import numbers_of
 from multipaxos.instruments.exploration.chain.case import explored_strategies
 from multipaxos.instruments.simulation.scenario import COMMANDS, SETTINGS
@@ -456,14 +456,15 @@ def _bound(placeholder: re.Match[str]) -> str:
 
 
 def bugs() -> str:
-    """List the bugs."""
-    return _table(
-        ("bug", "breaks", "a server ..."),
-        [
+    """List the bugs, by topic."""
+    rows = []
+    for topic, members in grouped().items():
+        rows.append((f"**{topic}**", "", ""))
+        rows += [
             (f"`{bug.name}`", numbers_of(bug), f"{bug.summary[:1].lower()}{bug.summary[1:-1]}")
-            for bug in BUGS.values()
-        ],
-    )
+            for bug in members
+        ]
+    return _table(("bug", "breaks", "a server ..."), rows)
 
 
 def script_settings() -> str:

@@ -135,7 +135,7 @@ class KeepsItsOwnValue(PaxosInstance):
 
 @bug(
     "any-value",
-    plan={"faults": "cruel", "servers": 5, "rate": 4.0},
+    plan={"focus": "rounds", "founded": True, "seconds": 1.0, "rate": 20.0},
     bounds={"rounds": 2},
     shortest={VALUE_IS_SAFE: (9, 74_833)},
 )

@@ -2,20 +2,35 @@
 
 from collections.abc import Sequence
 from importlib import import_module
+from itertools import chain
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import choosing, compose
+from multipaxos.instruments.bugs.beginners import FOR_BEGINNERS
 from multipaxos.instruments.bugs.bug import BUGS, Bug, UnknownBugError
 
-MODULES = (
-    *("proposers", "acceptors", "quorums", "learners", "memory", "members", "saving", "overtaking"),
-    *("mastership", "leases", "reads", "requests", "catching_up", "early_votes", "renewals"),
-    *("expiry", "scripts", "progress", "waiting", "groups", "proxy", "long_work"),
-)
-"""The modules that declare bugs, in the order in which these are listed."""
+TOPICS = {
+    "Choosing one value": ("proposers", "acceptors", "quorums", "learners"),
+    "Members and disks": ("memory", "members", "saving", "overtaking"),
+    "Masters and leases": ("mastership", "leases"),
+    "Reads, retries and catching up": ("reads", "requests", "catching_up"),
+    "Pipelining and heartbeats": ("early_votes", "renewals"),
+    "Progress": ("progress",),
+    "Serving Redis clients": ("expiry", "scripts", "waiting", "groups", "proxy", "long_work"),
+}
+"""The modules that declare bugs."""
 
-for module in MODULES:
+for module in chain(*TOPICS.values()):
     import_module(f"{__package__}.{module}")
+
+
+def grouped() -> dict[str, list[Bug]]:
+    """Return the bugs for beginners, and then the others by topic."""
+    others = [bug for bug in BUGS.values() if bug.name not in FOR_BEGINNERS]
+    return {"To begin with": [BUGS[name] for name in FOR_BEGINNERS]} | {
+        topic: [bug for bug in others if bug.culprit.__module__.rpartition(".")[2] in modules]
+        for topic, modules in TOPICS.items()
+    }
 
 
 def find_bug(name: str) -> Bug:

@@ -2,7 +2,7 @@
 
 FIRST_SEEDS = {
     "age-of-newest-try": 6,
-    "any-value": 44,
+    "any-value": 96,
     "early-vote-counted": 15,
     "early-vote-of-any-tag": 346_930_753,
     "early-vote-skipped": 14,

@@ -8,17 +8,20 @@ from typing import Any
 import click
 from rich.text import Text
 
-from multipaxos.cli.output import GAP, table
+from multipaxos.cli.output import GAP
 from multipaxos.cli.parameters import json_option
 from multipaxos.errors import capitalized
 from multipaxos.instruments.bugs import BUGS, Bug
+from multipaxos.instruments.bugs.beginners import FOR_BEGINNERS
 from multipaxos.instruments.bugs.bug import Counterexample
+from multipaxos.instruments.bugs.registry import grouped
 from multipaxos.instruments.cli.options import bug_named
 from multipaxos.instruments.cli.page import Page
+from multipaxos.instruments.diagram import collapse, stage
+from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.instruments.invariants.names import ALL_RULES
+from multipaxos.instruments.simulation.scenario import Stage
 from multipaxos.trace.colours import ERROR_STYLE
-
-TITLES = ("bug", "breaks", "what it does")
 
 
 @click.command()
@@ -29,7 +32,8 @@ def bugs(name: str | None, as_json: bool) -> None:
     List the bugs that can be switched on with --bug, or describe BUG.
 
     Each is a few lines on top of the correct code. The description says what is wrong, which rule
-    it breaks, where it occurs in practice, and which commands find it.
+    it breaks, where it occurs in practice, and which commands find it. For the first ten, it begins
+    with a short run that ends in harm.
     """
     bug = None if name is None else bug_named(name)
     if as_json:
@@ -66,15 +70,15 @@ NUMBERS_MAX = 3
 
 
 def _tell_list(page: Page) -> None:
-    rows = [
-        (Text(bug.name, "bold"), Text(numbers_of(bug, NUMBERS_MAX), ERROR_STYLE), "")
-        for bug in BUGS.values()
-    ]
-    titles, *heads = table([TITLES, *rows])
-    page.say(titles.plain, "bold")
-    for head, bug in zip(heads, BUGS.values(), strict=True):
-        head.set_length(titles.plain.index(TITLES[-1]))
-        page.say(bug.summary.rstrip("."), head=head)
+    width = max(map(len, BUGS)) + len(GAP)
+    page.say("what it does", "bold", head=Text(f"{'bug':{width}}{'breaks':12}", "bold"))
+    for topic, members in grouped().items():
+        page.say()
+        page.say(f"{topic}:", "bold underline")
+        for bug in members:
+            numbers = f"{numbers_of(bug, NUMBERS_MAX):12}", ERROR_STYLE
+            head = Text.assemble((f"{bug.name:{width}}", "bold"), numbers)
+            page.say(bug.summary.rstrip("."), head=head)
 
 
 def numbers_of(bug: Bug, count_max: int | None = None) -> str:
@@ -87,6 +91,8 @@ def numbers_of(bug: Bug, count_max: int | None = None) -> str:
 
 def _tell_bug(page: Page, bug: Bug) -> None:
     page.console.print(Text.assemble((bug.name, "bold"), f": {bug.summary}"))
+    if bug.name in FOR_BEGINNERS:
+        _tell_harm(page, bug.name)
     for title, paragraphs in (
         ("mistake", [bug.mistake]),
         ("rule", [bug.rule]),
@@ -105,6 +111,18 @@ def _tell_bug(page: Page, bug: Bug) -> None:
             page.say(capitalized(paragraph), head=Text(head, "bold"))
     page.say()
     page.console.print(Text(code_of(bug), style="dim"))
+
+
+def _tell_harm(page: Page, name: str) -> None:
+    """Play the script of the bug *name* on simulated servers, and draw what arrives."""
+    harm, run = FOR_BEGINNERS[name], Stage()
+    for command in (f"bug {name}", *harm.script.splitlines()):
+        run.perform(command.strip())
+    scene = stage(event for event in run.events if event.kind != "violated")
+    scene = collapse(dataclasses.replace(scene, stepwise=True))
+    page.say()
+    page.console.print(draw_with_legend(scene, width=page.diagram_width), end="\n\n")
+    page.say(harm.words, ERROR_STYLE)
 
 
 def in_words(example: Counterexample) -> str:

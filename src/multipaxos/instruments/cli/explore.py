@@ -20,6 +20,7 @@ from multipaxos.cli.parameters import F, elect_master_option, file_option, numbe
 from multipaxos.cli.strategies import check_strategies, reporting_strategy_errors, strategy_options
 from multipaxos.composition import SHORTCUTS
 from multipaxos.instruments.bugs import Bug
+from multipaxos.instruments.bugs.beginners import FOR_BEGINNERS
 from multipaxos.instruments.cli.options import bug_named, bug_option, check_replaceable
 from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.processes import interrupt_at_end
@@ -229,6 +230,8 @@ def _tell_case(page: Page, case: Case, bug: Bug | None) -> None:
     page.label("bounds", ", ".join(f"{name} {number}" for name, number in case.bounds.items()))
     if bug is not None:
         page.label("bug", f"{bug.name}: {bug.summary}", style=AMBER)
+        if bug.name in FOR_BEGINNERS:
+            page.label("its harm", f"see `multipaxos bugs {bug.name}`")
     if case.warning:
         click.echo(case.warning, err=True)
 

@@ -9,6 +9,7 @@ from rich.text import Text
 
 from multipaxos.cli.entry import EXIT_FAILED, writing
 from multipaxos.instruments.bugs import BUGS
+from multipaxos.instruments.bugs.beginners import FOR_BEGINNERS
 from multipaxos.instruments.cli.options import check_replaceable
 from multipaxos.instruments.cli.page import Page
 from multipaxos.instruments.cli.simulated_storage import real_run
@@ -185,7 +186,11 @@ def _tell_counterexample(page: Page, plan: RunPlan, original: RunPlan) -> None:
         lines = map(Text, run.redis.transcript(violation))
     for line in lines:
         page.console.print(line)
-    if bug is not None and bug.shortest and violation.name != bug.shortest[-1].breaks:
+    if plan.bug in FOR_BEGINNERS:
+        page.say()
+        page.say("To see the harm that this bug does, in a short run:")
+        page.console.print(f"multipaxos bugs {plan.bug}")
+    elif bug is not None and bug.shortest and violation.name != bug.shortest[-1].breaks:
         page.say()
         page.say("This run ends at the first broken rule. To see the harm that follows:")
         page.console.print(Text(bug.commands[0]))

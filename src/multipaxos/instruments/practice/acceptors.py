@@ -22,7 +22,7 @@ from multipaxos.instruments.practice.words import in_words
 Request: TypeAlias = Prepare | Accept
 Reply: TypeAlias = Promise | Accepted | Nack
 
-NUMBERS = (ProposalID(1, "C"), ProposalID(2, "A"), ProposalID(2, "C"), ProposalID(10, "A"))
+NUMBERS = (ProposalID(2, "C"), ProposalID(3, "A"), ProposalID(3, "C"), ProposalID(10, "A"))
 """In ascending order, which is neither that of their names nor that of their texts."""
 VALUES = ("x", *FALSY_VALUES)
 A2, B2, A3, C3 = ProposalID(2, "A"), ProposalID(2, "B"), ProposalID(3, "A"), ProposalID(3, "C")

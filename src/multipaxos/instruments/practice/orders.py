@@ -2,10 +2,9 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial, partialmethod
+from functools import partial
 
-from composable_paxos import PaxosInstance, PeerID
-from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
+from composable_paxos import PeerID
 from multipaxos.instruments.exploration.engine import explore
 from multipaxos.instruments.exploration.result import Exploration
 from multipaxos.instruments.exploration.roles.bounds import SERVERS, RoleBounds
@@ -39,7 +38,7 @@ def play_orders(
     """
     roles, quorums = parts_of(exercise, solution)
     bounds = RoleBounds(servers=orders.servers, crashes=orders.crashes)
-    model = partial(RolesModel, bounds, roles=_numbered_as_in_a_chain(roles), quorums_of=quorums)
+    model = partial(RolesModel, bounds, roles=roles, quorums_of=quorums)
     found = explore(model(), states_max=orders.states_max)
     if found.violation is None:
         # The deepest level is incomplete.
@@ -65,11 +64,6 @@ def _told(orders: Orders, model: RolesModel, found: Exploration[int, Event]) -> 
     return Harm(
         what=HARMS[found.violation.name], hint=orders.hint, commands=(), events=story.trace.events
     )
-
-
-def _numbered_as_in_a_chain(roles: type[PaxosInstance]) -> type[PaxosInstance]:
-    begin = partialmethod(roles.__init__, lowest_number=LOWEST_ORDINARY_NUMBER)
-    return type(roles.__name__, (roles,), {"__init__": begin})
 
 
 # -- on real servers -------------------------------------------------------------------------------

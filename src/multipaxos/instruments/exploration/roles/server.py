@@ -24,6 +24,7 @@ from composable_paxos import (
     Resolution,
 )
 from multipaxos.chain.messages import Envelope
+from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.instruments.exploration.contents import content_of, copy_of
 from multipaxos.instruments.exploration.roles.checker import LINK, Broken, RoleChecker
 from multipaxos.instruments.invariants.violation import violation_of
@@ -146,7 +147,7 @@ class RoleServer:
 
     def initial(self) -> Local:
         """Return the server as it starts for the first time."""
-        instance = self.roles(self.uid, self.quorums, AcceptorState())
+        instance = self._started(AcceptorState())
         return Local(0, content_of(instance), None, instance)
 
     def play(self, before: Local, event: Event) -> RoleTransition | None:
@@ -160,8 +161,11 @@ class RoleServer:
             return run.end(error)
         return None if run.rounds > self.rounds else run.end()
 
+    def _started(self, saved: AcceptorState) -> PaxosInstance:
+        return self.roles(self.uid, self.quorums, saved, lowest_number=LOWEST_ORDINARY_NUMBER)
+
     def _restart(self, before: Local) -> RoleTransition | None:
-        instance = self.roles(self.uid, self.quorums, before.saved)
+        instance = self._started(before.saved)
         content = content_of(instance)
         if content == before.content:
             return None

@@ -19,6 +19,8 @@ from multipaxos.instruments.simulation.workloads.schedule import Request
 
 ATTEMPTS_MAX = 400
 HALVINGS_MAX = 6
+SERVERS_MIN = 3
+"""With fewer servers, a majority is all of them, so most broken rules could do no harm."""
 MISSES_MAX = 50
 """The search among random selections of requests ends after this many in a row have passed."""
 FEW_REQUESTS = 3
@@ -92,7 +94,7 @@ class Shrinking:
                 too_short = seconds
 
     def _take_fewer_servers(self) -> None:
-        while self.plan.servers > 1 and self._accepts(servers=self.plan.servers - 1):
+        while self.plan.servers > SERVERS_MIN and self._accepts(servers=self.plan.servers - 1):
             pass
 
     def _leave_out_parts(self) -> None:
