@@ -154,6 +154,18 @@ def test_the_exported_story_leads_to_a_lab_that_can_change_the_run(page: Page, s
     assert [name for name in fetched if not name.startswith(site)] == []
 
 
+def test_the_run_of_a_question_can_be_changed(page: Page, site: str) -> None:
+    """The manual links to these pages."""
+    page.driver.get(f"{site}runs/08_delayed_accept.html#at=62")
+    page.wait_for_run()
+    assert page.at == 62
+
+    page.click("[data-manual=servers] summary")
+    page.click("[data-manual=servers] [data-command='crash B']")
+
+    wait_for_python(page, "return document.querySelectorAll('#branches [data-branch]')[1]")
+
+
 SLOW_PYTHON = """
 if (location.hash === "#3.5" && location.search === "?slow") {
   const loaded = new Promise((resolve) => (window.letPythonLoad = resolve));

@@ -8,11 +8,6 @@ import re
 import shutil
 from pathlib import Path
 
-from multipaxos.instruments.lab.export import page_of
-from multipaxos.instruments.lab.gallery import scenarios
-from multipaxos.instruments.lab.play import play
-from multipaxos.instruments.lab.run import run_of
-
 BUILD = Path(__file__).resolve().parents[2] / "build"
 SITE, MANUAL = BUILD / "site", BUILD / "manual/site"
 
@@ -50,11 +45,7 @@ def main() -> None:
 def link_to_the_site(path: Path, root: str) -> None:
     """Point the links of the page at *path* to the story and the lab of the site at *root*."""
     text = path.read_text(encoding="utf-8")
-    # A run gets a page of its own, because lab.html can play one only if a web server hands it out.
-    for scenario in scenarios() if (linked := TO_A_RUN.findall(text)) else ():
-        if scenario.name in linked:
-            page = page_of(run_of(play(scenario.script)))
-            (SITE / f"runs/{scenario.name}.html").write_text(page, encoding="utf-8")
+    # A run's own page is the whole lab. Unlike lab.html, it also shows the run from a disk.
     text = TO_A_RUN.sub(rf'href="{root}runs/\1.html#', text)
     for local, page in ON_THE_SITE.items():
         text = text.replace(f'href="{local}#', f'href="{root}{page}#')

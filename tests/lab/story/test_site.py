@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from tests.lab.pages import Parsed
 
 from multipaxos.cli import main
+from multipaxos.instruments.lab.gallery import scenarios
 from multipaxos.instruments.lab.in_browser.pyodide import VERSION, PyodideError, fetch_pyodide
 from multipaxos.instruments.lab.story import reading
 from multipaxos.instruments.lab.story.site import write_site
@@ -25,6 +26,7 @@ def test_the_story_is_written_as_files_that_need_no_server(tmp_path: Path) -> No
     assert page.fetched == []
     assert "default-src 'none'" in page.policy
     runs = {f"{one['number']}-{run}.html" for one in chapters for run in range(len(one["runs"]))}
+    runs |= {f"{story.name}.html" for story in scenarios()}
     assert {path.name for path in (tmp_path / "site/runs").iterdir()} == runs
     assert count == 2 + len(runs)
 

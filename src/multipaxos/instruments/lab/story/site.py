@@ -1,8 +1,8 @@
 """
 Export the lab as a static site that works under any path, and offline.
 
-``index.html`` holds all chapters of the story, precomputed. ``runs`` has a lab page for each run,
-which the link "Lab" opens. ``lab.html`` opens links to other runs. With Python for the browser,
+``index.html`` holds all chapters of the story, precomputed. ``runs`` has a lab page for each of its
+runs, and each scenario. ``lab.html`` opens links to other runs. With Python for the browser,
 pictures and runs can be changed as in the served lab; without it, or from a disk, they cannot.
 """
 
@@ -42,6 +42,9 @@ def _pages(worker: str) -> Iterator[tuple[str, str]]:
         for place, script in enumerate(chapter["runs"]):
             page = page_of(run_of(play(script)), site=_elements(worker, "../"))
             yield f"runs/{chapter['number']}-{place}.html", page
+    for story in scenarios():
+        run = run_of(play(story.script)) | {"scenario": story.plain()}
+        yield f"runs/{story.name}.html", page_of(run, site=_elements(worker, "../"))
 
 
 def _elements(worker: str, root: str) -> str:
