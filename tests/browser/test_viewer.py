@@ -336,3 +336,54 @@ def test_no_label_overprints_another_on_a_phone(page: Page) -> None:
 
         assert page.run(OVERPRINTED) == []
     assert "✗ two different values are chosen" in [one.text for one in page.all(".st-pill-words")]
+
+
+BEYOND_THE_WALL = """
+const ends = (selector) => ["x1", "y1", "x2", "y2"]
+  .map((name) => Number(document.querySelector(selector).getAttribute(name)));
+const [x1, y1, x2, y2] = ends(".ring-wall-line");
+const side = (x, y) => Math.sign((x2 - x1) * (y - y1) - (y2 - y1) * (x - x1));
+const wires = [...document.querySelectorAll(".ring-message")]
+  .map(({ dataset }) => ends(`[data-message="${dataset.message}"] .ring-wire`));
+const [wall, began, , healed] = ends(".st-wall");
+const arrows = [...document.querySelectorAll(".st-arrow .st-shaft")].map(({ points }) => points);
+return [
+  wires.map(([a, b, c, d]) => side(a, b) !== side(c, d)),
+  arrows.map(([from, to]) => began < to.y && from.y < healed && from.x < wall !== to.x < wall),
+];
+"""
+LOGS = """
+return [...document.querySelectorAll("#logs tr")].slice(1).map((row) =>
+  [...row.querySelectorAll("td:not(.is-open)")].map((td) => `${td.textContent} ${td.className}`));
+"""
+
+
+@pytest.mark.parametrize("name", ["09_partition_of_five", "12_lagging_server_catches_up"])
+def test_no_message_is_drawn_beyond_a_partition(page: Page, name: str) -> None:
+    """Whether it is lost, or waits until the partition heals."""
+    page.open(f"#scenario={name}&at=90")
+    page.settle()
+
+    in_ring, in_diagram = page.run(BEYOND_THE_WALL)
+
+    assert set(in_ring) == set(in_diagram) == {False}
+
+
+def test_only_the_messages_of_the_current_step_stand_out(page: Page) -> None:
+    """The caption is about two Accepts and their answers."""
+    page.open("#scenario=09_partition_of_five&at=90")
+    page.settle()
+
+    kinds = [str(one.get_attribute("data-kind")) for one in page.all(".st-arrow:not(.is-aside)")]
+
+    assert sorted(kinds) == ["Accept", "Accept", "Accepted", "Accepted"]
+    assert len(page.all(".ring-message:not(.is-aside)")) == 1 < len(page.all(".ring-message"))
+
+
+def test_the_logs_show_who_is_behind(page: Page) -> None:
+    """A has just decided link 4, B has only accepted it, and C is cut off."""
+    page.open("#scenario=12_lagging_server_catches_up&at=170")
+    page.settle()
+
+    decided = [f"{value} is-decided" for value in ("one", "two", "three", "four")]
+    assert page.run(LOGS) == [decided, [*decided[:3], "four is-accepted"], decided[:1]]

@@ -5,7 +5,7 @@ import { runBareWords } from "./run-words.js";
 
 const COLOUR_NAMES = ["x", "z", "y", "w"];
 
-/** Name the colour of each proposal of a run. The story's values keep theirs; others take turns with the rest. */
+/** Find the value of each proposal of a run, and name its colour. The story's values keep theirs; others take turns with the rest. */
 const colourOfProposals = domOncePerObject(({ events, values: words }) => {
   const values = new Map();
   events.forEach(({ instance, message }, place) => {
@@ -15,11 +15,18 @@ const colourOfProposals = domOncePerObject(({ events, values: words }) => {
   const free = COLOUR_NAMES.filter((name) => !all.includes(name));
   const others = all.filter((value) => !COLOUR_NAMES.includes(value));
   const names = new Map(others.map((value, place) => [value, free[place % free.length]]));
-  return new Map([...values].map(([key, value]) => [key, names.has(value) ? names.get(value) : value]));
+  return { values, names: new Map([...COLOUR_NAMES.map((name) => [name, name]), ...names]) };
 });
 
 function colourName(run, link, proposal) {
-  return colourOfProposals(run.payload).get(`${link} ${proposal}`);
+  const { values, names } = colourOfProposals(run.payload);
+  return names.get(values.get(`${link} ${proposal}`));
+}
+
+/** Return the CSS colour of the value with these *words*. */
+export function valueColour(run, words) {
+  const name = colourOfProposals(run.payload).names.get(runBareWords(words));
+  return name ? `var(--${name}-line)` : "var(--ink-dim)";
 }
 
 /** Return the CSS colour for lines and print about *proposal* in *link*; plain ink if it proposes no value. */

@@ -9,6 +9,7 @@ import { createHelpView } from "./help-view.js";
 import { createKeys, keysTable } from "./keys.js";
 import { createLampsView } from "./lamps-view.js";
 import { createLiveView } from "./live-view.js";
+import { createLogsView } from "./logs-view.js";
 import { createManualView } from "./manual-view.js";
 import { createPageSplitters } from "./page-splitters.js";
 import { createPageView } from "./page-view.js";
@@ -114,6 +115,7 @@ function labStart() {
   labView(createTimebarView, "timebar", store, actions);
   labView(createLampsView, "lamps", store, actions);
   labView(createRingView, "ring", store, actions);
+  labView(createLogsView, "logs", store, actions);
   labView(createManualView, "manual", store, actions);
   labView(createWhyView, "panel-why", store, actions);
   labView(createRunPanelView, "panel-run", store, actions);

@@ -7,7 +7,9 @@ const PAGE_SPLIT_STEP = 3; // percent a key
 /** Let *splitter* set the property *name*, in percent of its parent, between *low* and *high*. */
 function pageSplitter(splitter, { name, low, high, start }) {
   const isUpright = splitter.classList.contains("is-upright");
-  let share = start;
+  let [share, offset] = [start, 0];
+  const { parentElement: parent } = splitter;
+  const percent = ({ clientX, clientY }) => 100 * (isUpright ? clientX / parent.clientWidth : clientY / parent.clientHeight);
   const set = (wanted) => {
     share = domClamp(wanted, low, high);
     document.documentElement.style.setProperty(name, share.toFixed(1));
@@ -16,17 +18,13 @@ function pageSplitter(splitter, { name, low, high, start }) {
   splitter.setAttribute("aria-valuemin", low);
   splitter.setAttribute("aria-valuemax", high);
   splitter.addEventListener("pointerdown", (event) => {
+    offset = share - percent(event);
     splitter.setPointerCapture(event.pointerId);
     event.preventDefault();
   });
   splitter.addEventListener("pointermove", (event) => {
     if (!splitter.hasPointerCapture(event.pointerId)) return;
-    const box = splitter.parentElement.getBoundingClientRect();
-    set(
-      isUpright
-        ? ((event.clientX - box.left) / box.width) * 100
-        : ((event.clientY - box.top) / box.height) * 100,
-    );
+    set(offset + percent(event));
   });
   splitter.addEventListener("keydown", (event) => {
     const way = { ArrowLeft: -1, ArrowUp: -1, ArrowRight: 1, ArrowDown: 1 }[event.key];

@@ -86,8 +86,8 @@ function ringEarly(server, width) {
 }
 
 /** The newest link that this server knows, as far as the trace tells. */
-function ringResolved({ resolved }) {
-  return resolved === null ? "" : domCut(`${resolved.link}: ${resolved.value}`, 23);
+function ringResolved({ log }) {
+  return log.length ? domCut(`${log.at(-1).link}: ${log.at(-1).value}`, 23) : "";
 }
 
 function ringTone({ status, standing }) {

@@ -6,7 +6,7 @@ const RING_GAP = 4; // between two cards, at least
 const RING_SCALE_MIN = 0.4;
 const RING_MARGIN = 10;
 const RING_LETTER = 9.4; // width of a letter of a label
-const RING_HEIGHTS = [[3, 390], [5, 560], [9, 700]]; // [maximum number of servers, height]
+const RING_HEIGHTS = [[3, 390], [5, 480], [9, 700]]; // [maximum number of servers, height]
 
 /** Return the picture's size for the number of servers and the element's shape. */
 export function ringSize(count, width, height) {

@@ -47,7 +47,8 @@ function ringDraw({ run, at, selection }, room, svg, wires, cards) {
   colourChoice(svg, run, choice?.link, choice?.proposal);
   const focused = document.activeElement?.dataset ?? {};
   const selected = selection?.kind === "message" ? selection.index : null;
-  wires.replaceChildren(...ringWalls(picture.blocked, places), ...ringMessages(run, at, { places, size, selected }));
+  const { nodes, reach } = ringWalls(picture.blocked, places);
+  wires.replaceChildren(...nodes, ...ringMessages(run, at, { places, size, selected, reach }));
   cards.replaceChildren(...servers.map((uid) => ringCard(run, picture, uid, places.get(uid), lit.has(uid))));
   ringFocusAgain(focused, wires, cards);
 }

@@ -1,10 +1,15 @@
 // Walls where nothing passes: one line through the ring where it is cut in two, a bar on each other chord.
 
 import { domCut, domSvg } from "./dom.js";
+import { ringAlong, ringSide } from "./ring-places.js";
 
 const RING_WALL_BEYOND = 40; // how far a wall through the ring goes on beyond the gaps between the cards
+const RING_WALL_BEFORE = 14; // how far before a wall a message stops
 
-/** Draw the walls of *blocked*, pairs of sender and receiver; a wall with an arrow stops one way only. */
+/**
+ * Draw the walls of *blocked*, pairs of sender and receiver; a wall with an arrow stops one way only.
+ * Return their `nodes`, and `reach`, which cuts a message's chord short of its wall.
+ */
 export function ringWalls(blocked, places) {
   const pairs = new Set(blocked.map(([sender, receiver]) => JSON.stringify([sender, receiver])));
   const isShut = (one, other) => pairs.has(JSON.stringify([one, other])) && pairs.has(JSON.stringify([other, one]));
@@ -19,7 +24,19 @@ export function ringWalls(blocked, places) {
     if (isAcross && isBothWays && groups.get(sender) !== groups.get(receiver)) return [];
     return [ringWallBar(from, to, isBothWays, isBothWays ? `nothing passes between ${sender} and ${receiver}` : `nothing passes from ${sender} to ${receiver}`)];
   });
-  return isAcross ? [ringWallAcross(gaps, places, servers, groups), ...bars] : bars;
+  const [start, end] = gaps.map((pair) => {
+    const [one, other] = pair.map((uid) => places.get(uid));
+    return { x: (one.x + other.x) / 2, y: (one.y + other.y) / 2 };
+  });
+  const reach = ({ sender, receiver }, chord) => {
+    if (!pairs.has(JSON.stringify([sender, receiver]))) return chord;
+    const [near, far] = isAcross ? [0, 1].map((part) => ringSide(start, end, ringAlong(chord, part))) : [];
+    const share = isAcross && groups.get(sender) !== groups.get(receiver) ? near / (near - far) : 0.5;
+    const stop = share - RING_WALL_BEFORE / Math.hypot(chord.x2 - chord.x1, chord.y2 - chord.y1);
+    const [first, last] = [Math.min(0, stop), Math.min(1, stop)].map((part) => ringAlong(chord, part));
+    return { x1: first.x, y1: first.y, x2: last.x, y2: last.y };
+  };
+  return { nodes: isAcross ? [ringWallAcross(start, end, servers, groups), ...bars] : bars, reach };
 }
 
 /** Find which of *servers* can reach each other, if through others: two of one group have the same number. */
@@ -36,11 +53,7 @@ function ringWallGroups(servers, isShut) {
   return groups;
 }
 
-function ringWallAcross(gaps, places, servers, groups) {
-  const [start, end] = gaps.map((pair) => {
-    const [one, other] = pair.map((uid) => places.get(uid));
-    return { x: (one.x + other.x) / 2, y: (one.y + other.y) / 2 };
-  });
+function ringWallAcross(start, end, servers, groups) {
   const length = Math.hypot(end.x - start.x, end.y - start.y) || 1;
   const [ux, uy] = [((end.x - start.x) / length) * RING_WALL_BEYOND, ((end.y - start.y) / length) * RING_WALL_BEYOND];
   const first = servers.filter((uid) => groups.get(uid) === groups.get(servers[0]));

@@ -10,6 +10,7 @@ const RUN_SIGNS_OF_LIFE = new Set([
   "promised", "accepted", "accepted early", "refused", "resolved", "learned", "caught up", "lease began", "foreign lease",
 ]);
 
+export const RUN_LOG_LINKS = 6; // how many of each server's newest links are shown
 const RUN_UNKNOWN = Object.freeze({ promised: null, accepted: null, value: null });
 const RUN_BLANK = Object.freeze({ promised: RUN_NO_NUMBER, accepted: RUN_NO_NUMBER, value: null });
 const RUN_NO_FILE = Object.freeze({ ...RUN_BLANK, link: null, file: false });
@@ -27,7 +28,7 @@ function runCompareNumbers(one, other) {
 function runNewServer(status) {
   return {
     ...RUN_PROCESS_GONE, status, disk: { ...RUN_UNKNOWN, link: null, file: true },
-    clock: 1, diskFault: "", resolved: null, isUnnamed: false, early: [],
+    clock: 1, diskFault: "", log: [], isUnnamed: false, early: [],
   };
 }
 
@@ -77,14 +78,16 @@ function runAcceptedEarly(server, event) {
   return { early: [...kept, vote].sort((one, other) => one.link - other.link) };
 }
 
+const runLogged = ({ log }, entry) => ({ log: [...log.slice(-RUN_LOG_LINKS), entry] });
+
 function runClosed(server, event) {
-  const closed = { resolved: { link: event.instance, value: event.words } };
+  const closed = runLogged(server, { link: event.instance, value: event.words });
   const next = event.instance + 1;
   return server.link !== null && server.link >= next ? closed : { ...closed, link: next, memory: RUN_BLANK };
 }
 
 function runCaughtUp(server, event) {
-  const closed = { resolved: { link: event.instance - 1, value: event.words } };
+  const closed = runLogged(server, { link: event.instance - 1, value: event.words, isState: true });
   return server.link !== null && server.link >= event.instance ? closed : { ...closed, link: event.instance, memory: RUN_BLANK };
 }
 
@@ -119,7 +122,7 @@ function runServerPatch(server, event, isSimulated) {
     case "halted":
       return { ...RUN_PROCESS_GONE, status: "halted" };
     case "wiped":
-      return { disk: RUN_NO_FILE, resolved: null, early: [] };
+      return { disk: RUN_NO_FILE, log: [], early: [] };
     case "forgot":
       return { early: [] };
     case "paused":

@@ -53,8 +53,8 @@ function spacetimeArrowTip(item, em, { lost, flying }) {
 
 /** Draw a message; its label, which lies in a layer above, is `labLabel` of the node. */
 export function spacetimeArrowNode(item, place, run) {
-  const { message, x1, y1, x2, y2 } = item;
-  const line = { x1, y1, x2, y2 };
+  const { message, points } = item;
+  const [x1, y1] = points.at(-2);
   const end = { lost: message.fate === "dropped", flying: message.ended === null };
   const node = domSvg(
     "g",
@@ -64,10 +64,8 @@ export function spacetimeArrowNode(item, place, run) {
       "data-kind": message.kind,
       "data-fate": message.fate,
     },
-    domSvg("line", { class: "st-hit", ...line }),
-    domSvg("line", { class: "st-shaft", ...line }),
-    domSvg("line", { class: "st-trail", ...line }),
-    spacetimeArrowTip(item, place.em, end),
+    ...["st-hit", "st-shaft", "st-trail"].map((name) => domSvg("polyline", { class: name, fill: "none", points })),
+    spacetimeArrowTip({ ...item, x1, y1 }, place.em, end),
     domSvg("circle", { class: "st-dot", r: place.em * 0.3 }),
   );
   node.style.color = message.refused ? "var(--ink-dim)" : proposalColour(run, message.link, message.proposal);

@@ -1,6 +1,7 @@
 // What of the diagram depends on the run alone: the columns, their names, the axis.
 
 import { domCut, domFit, domSvg } from "./dom.js";
+import { spacetimeWalls } from "./spacetime-walls.js";
 
 /** Draw how each server fares, as the line of its column. */
 export function spacetimeColumnNodes(layout, place) {
@@ -9,6 +10,7 @@ export function spacetimeColumnNodes(layout, place) {
   return [
     ...place.columns.filter(({ client }) => client).map(({ x }) => line("client", x, place.head, place.height)),
     ...layout.lives.map(({ server, status, from, to }) => line(status, place.x.get(server), y(from), y(to))),
+    ...spacetimeWalls(layout.payload, place).map((wall) => domSvg("line", { class: "st-wall", ...wall })),
   ];
 }
 

@@ -7,6 +7,7 @@ import { SPACETIME_END_ROWS, spacetimeColumns, spacetimeLeases, spacetimeLives }
 import { spacetimeCallWords, spacetimeMark } from "./spacetime-marks.js";
 import { spacetimeRows } from "./spacetime-rows.js";
 import { spacetimeMessagesAt, spacetimeSteps, spacetimeVisible } from "./spacetime-visible.js";
+import { spacetimeHeld } from "./spacetime-walls.js";
 
 /** How many items are drawn at once, at most. */
 export const SPACETIME_DRAWN_MAX = 900;
@@ -19,13 +20,16 @@ function spacetimeArrowEnd(message, { x1, y1, x2, y2 }, place) {
   return { x: x1 + Math.sign(x2 - x1) * reach, y: y1 + place.row * 0.5 };
 }
 
-function spacetimeArrow(message, index, place) {
+function spacetimeArrow(payload, message, index, place) {
   const x1 = place.x.get(message.sender);
   const x2 = place.x.get(message.receiver);
   if (x1 === undefined || x2 === undefined || (message.sent === null && message.ended === null)) return null;
   const y2 = message.ended === null ? null : place.top(message.ended);
   const y1 = message.sent === null ? y2 - place.row : place.top(message.sent);
   const end = spacetimeArrowEnd(message, { x1, y1, x2, y2 }, place);
+  const held = spacetimeHeld(payload, message, place);
+  if (held && message.fate === "dropped") end.x = held.x;
+  const bends = held?.until < message.ended ? [[held.x, place.top(held.until)]] : [];
   const first = message.sent ?? message.ended;
   return {
     key: `m${index}`,
@@ -38,6 +42,7 @@ function spacetimeArrow(message, index, place) {
     y1,
     x2: end.x,
     y2: end.y,
+    points: [[x1, y1], ...bends, [end.x, end.y]],
     top: y1,
     bottom: Math.max(end.y, y1) + place.row,
   };
@@ -187,7 +192,7 @@ export function spacetimePlace(layout, { width, row, em }) {
   };
   const items = spacetimeTimes(payload, rows, place);
   payload.messages.forEach((message, index) => {
-    const item = visible.messages[index] ? spacetimeArrow(message, index, place) : null;
+    const item = visible.messages[index] ? spacetimeArrow(payload, message, index, place) : null;
     if (item) items.push(item);
   });
   for (const index of rows.shown) {

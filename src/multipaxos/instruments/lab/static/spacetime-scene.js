@@ -64,7 +64,7 @@ export class SpacetimeScene {
   }
 
   /** Draw what is in view from the height *scroll* on. */
-  draw({ at, scroll, height }) {
+  draw({ at, scroll, height, focus }) {
     const { place } = this;
     this.moving.setAttribute("transform", `translate(0,${-scroll})`);
     const present = this.presentAt(at);
@@ -77,7 +77,7 @@ export class SpacetimeScene {
       node.remove();
       this.nodes.delete(key);
     }
-    const look = { at, present, selected: this.selected, related: this.related };
+    const look = { at, present, focus, selected: this.selected, related: this.related };
     const below = new Map(); // the node that stands above the next one, in each layer
     const hasNew = wanted.some(({ key }) => !this.nodes.has(key));
     for (const item of wanted.reverse()) spacetimeDress(this.#node(item, below), item, look);

@@ -2,6 +2,7 @@
 
 import { branchDifference, branchSameMoment } from "./branch-difference.js";
 import { domClamp, domNode, domOncePerFrame, domSvg } from "./dom.js";
+import { runFocus } from "./run-focus.js";
 import { spacetimeLayout, spacetimePlace } from "./spacetime-items.js";
 import { createSpacetimePointer } from "./spacetime-pointer.js";
 import { spacetimeRelated } from "./spacetime-related.js";
@@ -161,7 +162,7 @@ export function createSpacetimeView(element, store, actions, { compared = false 
     else if (isNew && scene.selected) reveal(height);
     else if (isOther && !scene.isHeld) follow(at, height);
     svg.classList.toggle("hides-future", !state.diagram.future);
-    scene.draw({ at, scroll: scroller.scrollTop, height });
+    scene.draw({ at, scroll: scroller.scrollTop, height, focus: runFocus(run.payload, at) });
     known = { ...known, ...now, at, differs, selection: state.selection };
     element.dataset.at = at;
   };
