@@ -19,4 +19,6 @@ except ModuleNotFoundError as missing:
 if __name__ == "__main__":
     if {"-h", "--help"} & {*sys.argv} and "--" not in sys.argv:
         sys.stdout.write(f"{__doc__}\n".lstrip())
+    elif sys.stderr is not None:
+        sys.stderr.write("This is the full service. The small server.py is in example/.\n")
     main(["server", *sys.argv[1:]], prog_name="multipaxos")

@@ -261,6 +261,15 @@ def test_the_help_of_a_root_script_points_to_the_example(command: str) -> None:
     assert f"Usage: multipaxos {command}" in printed
 
 
+def test_the_root_server_first_says_where_the_example_is() -> None:
+    """On standard error, whatever becomes of its start."""
+    command = [sys.executable, str(Path(__file__).parents[2] / "server.py"), "--no-such-option"]
+
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert "example/" in done.stderr.splitlines()[0]
+
+
 def test_the_root_script_is_the_client_command(cluster: LiveCluster) -> None:
     """``python client.py`` is ``multipaxos client``."""
     client = subprocess.run(

@@ -68,4 +68,12 @@ SECTIONS = {
 )
 @click.version_option(package_name="multipaxos")
 def main() -> None:
-    """Multi-Paxos: servers that keep one replicated value in agreement."""
+    """
+    Multi-Paxos: servers that keep one replicated value in agreement.
+
+    \b
+    Start with one of these:
+      multipaxos demo           Watch three servers agree, fail and recover.
+      multipaxos lab            Learn Paxos from pictures, in your browser.
+      multipaxos example paxos  Get the small example, to read, run and change.
+    """  # noqa: D301 - click does not rewrap a paragraph that follows a backspace

@@ -1,0 +1,34 @@
+"""The path of one write, with which the guide to the code begins."""
+
+import cProfile
+import inspect
+import re
+from pathlib import Path
+
+import pytest
+from tests.docs.documents import read
+from tests.docs.tables import rows
+
+from multipaxos.composition import NOT_PLAIN
+from multipaxos.instruments.simulation.stage import Stage
+
+
+def test_a_write_calls_each_function_and_they_have_about_500_lines() -> None:
+    """On plain servers without a master."""
+    stage = Stage()
+    stage.perform(f"without {' '.join(NOT_PLAIN)}")
+    stage.begin()
+
+    with cProfile.Profile() as profile:
+        stage.perform("propose A x")
+        stage.perform("deliver all")
+
+    codes = [entry.code for entry in profile.getstats() if not isinstance(entry.code, str)]
+    called = {("/".join(Path(c.co_filename).parts[-2:]), c.co_name): c for c in codes}
+    steps = rows(read("docs/reading-the-code.md"), ("step", "file", "functions", "what happens"))
+    path = [
+        called[file.strip("`"), name]
+        for _, file, names, _ in steps
+        for name in re.findall(r"\w+", names)
+    ]
+    assert sum(len(inspect.getsourcelines(code)[0]) for code in path) == pytest.approx(500, rel=0.2)
