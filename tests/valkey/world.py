@@ -62,12 +62,14 @@ class Route:
         """Return the client."""
         return self
 
+    async def _member_list(self) -> Any:
+        return await self._call(lambda: SimpleNamespace(chain=self.world.chain), 1)
+
     async def status(self, timeout_seconds: float) -> dict[str, Any]:
-        """Return the chain's name, the quota and the size."""
+        """Return the quota and the size."""
         world = self.world
         return await self._call(
             lambda: {
-                "chain": world.chain,
                 "rules": {"quota_mib": world.quota_mib},
                 "quota_used_bytes": size_of(world.keys),
             },

@@ -89,6 +89,10 @@ class StoredLog:
         """Return the status of a server."""
         return await self._ask(lambda store, limit: store.status(timeout_seconds=limit))
 
+    async def chain(self) -> str:
+        """Return the chain that our reads come from. A status may be another server's."""
+        return (await self._ask(lambda store, _: store._member_list())).chain  # noqa: SLF001
+
     async def get(self, *keys: bytes) -> list[Any]:
         """Return the values of some *keys*."""
         return [*await self._ask(lambda store, limit: store.get_many(*keys, timeout_seconds=limit))]

@@ -87,7 +87,7 @@ class Witness:
 
     async def _is_same_chain(self, now: float) -> bool:
         """Ask for the chain's name. If it has changed, forget all."""
-        chain = (await self._stored.status())["chain"]
+        chain = await self._stored.chain()
         if chain == self._chain:
             self._checked_at = now
             return True
