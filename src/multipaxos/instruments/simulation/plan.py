@@ -72,7 +72,7 @@ commands would get through.
 """
 LOST_REPLIES = (0.001, 0.003, 0.01, 0.02)
 """The choices for the probability that a server's reply to a proxy is lost or delayed."""
-VERSIONS_BEHIND = (0, 0, 0, 0, 0, 0, 1, 2)
+VERSIONS_BEHIND = (0, 0, 0, 0, 0, 1, 2, 3)
 """
 In a run with Redis clients, the state machine may start at an older version, to test an upgrade.
 These are the choices for how many versions older it is.
