@@ -13,38 +13,49 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
 from benchmarks.rivals.ours import Ours
-from benchmarks.rivals.queue_loads import LOADS
+from benchmarks.rivals.queue_loads import LOADS, RANDOM
 from benchmarks.rivals.redis_benchmark import median_rates
 from benchmarks.rivals.redis_raft import RedisRaft
-from benchmarks.rivals.system import running, scratch_directory
+from benchmarks.rivals.system import LOOPBACK, running
+from benchmarks.valkey_costs import cluster
+
+from multipaxos.valkey.child import find_program
+
+COMMANDS = LOADS | {
+    "`GET`": ("GET", f"key:{RANDOM}"),
+    "`SET` of 16 KiB": ("SET", f"long:{RANDOM}", "x" * 2**14),
+}
+COLUMNS = ("requests a second", "clients", "RedisRaft", "built-in", "`multipaxos valkey`")
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
 @click.option("--clients", default=50, type=click.IntRange(1, 1000))
-@click.option("--seconds", default=1.0, type=click.FloatRange(0.1, 3600))
-@click.option("--repeat", default=5, type=click.IntRange(1, 1000))
+@click.option("--seconds", default=10.0, type=click.FloatRange(0.1, 3600))
+@click.option("--repeat", default=3, type=click.IntRange(1, 1000))
 @report.table_option
 def main(clients: int, seconds: float, repeat: int, *, rewrites: bool) -> None:
     """Measure each load."""
-    rows = []
-    with (
-        scratch_directory() as directory,
-        running(RedisRaft(directory)) as raft,
-        running(Ours(directory)) as ours,
-    ):
-        for title, command in LOADS.items():
-            leaders = ours.leader(), raft.leader()
-            own, other = median_rates(
-                leaders, command, clients=clients, seconds=seconds, repeat=repeat
+    loads = [("`SET`", 1), ("`GET`", 1), *((title, clients) for title in COMMANDS)]
+    rows, shares = [], {}
+    with cluster() as servers, running(RedisRaft(servers.processes.directory)) as raft:
+        keeper = LOOPBACK, int(servers.behind_valkey("valkey", "--lease-reads").rpartition(":")[2])
+        for title, count in loads:
+            master = servers.addresses[servers.wait_for_master()].client.endpoint
+            places = raft.leader(), master, keeper
+            other, *own = median_rates(
+                places, COMMANDS[title], clients=count, seconds=seconds, repeat=repeat
             )
-            rows.append((title, f"{own:,.0f}", f"{other:,.0f}", f"{own / other:.2f}"))
-    columns = (f"{clients} clients, requests a second", Ours.name, RedisRaft.name, "ratio")
-    machine = report.measured_on({kind.name: kind.version() for kind in (Ours, RedisRaft)})
-    method = f"{machine}\n{report.medians_of(repeat, seconds)}"
-    paragraphs = [report.table(columns, rows), method]
+            cells = (f"{rate:,.0f} ({rate / other:.2f})" for rate in own)
+            rows.append((title, str(count), f"{other:,.0f}", *cells))
+            shares[title] = own[0] / other
+    program = find_program()
+    versions = {kind.name: kind.version() for kind in (Ours, RedisRaft)}
+    machine = report.measured_on(versions | {Path(program.path).name: program.version})
+    paragraphs = [report.table(COLUMNS, rows), f"{machine}\n{report.medians_of(repeat, seconds)}"]
+    first, *_, last = LOADS
     headline = (
-        f"RedisRaft is faster: with {clients} clients, we reach {rows[0][-1]} of its rate for "
-        f"{rows[0][0]}, and only {rows[-1][-1]} for {rows[-1][0]}."
+        f"RedisRaft is faster: with {clients} clients, we reach {shares[first]:.2f} of its rate "
+        f"for {first}, and only {shares[last]:.2f} for {last}."
     )
     report.publish("raft", paragraphs, rewrites=rewrites, headline=headline)
 

@@ -1,7 +1,7 @@
 """
-What ``multipaxos valkey`` costs: ``python benchmarks/valkey_costs.py rates``, or ``million``.
+What ``multipaxos valkey`` costs: ``python benchmarks/valkey_costs.py million``.
 
-Its keeper, its Valkey and three servers run beside what they are compared with.
+Its keeper, its Valkey and three servers share the machine. ``queues.py`` has its rates.
 """
 
 import sys
@@ -18,10 +18,7 @@ import redis
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
-from benchmarks.rivals.queue_loads import LOADS, RANDOM
-from benchmarks.rivals.redis_benchmark import median_rates
-from benchmarks.rivals.redis_raft import RedisRaft
-from benchmarks.rivals.system import LOOPBACK, running, scratch_directory
+from benchmarks.rivals.system import scratch_directory
 from tools.celery.servers import Multipaxos, Processes, wait_for
 
 from multipaxos.instruments.cli.processes import loopback_servers
@@ -51,37 +48,6 @@ def machine() -> str:
     """Return a sentence on this machine and its Valkey."""
     program = find_program()
     return report.measured_on({Path(program.path).name: program.version})
-
-
-@main.command()
-@click.option("--seconds", default=10.0, type=click.FloatRange(0.1, 3600))
-@click.option("--repeat", default=3, type=click.IntRange(1, 1000))
-@report.table_option
-def rates(seconds: float, repeat: int, *, rewrites: bool) -> None:
-    """Compare it with the built-in commands and with RedisRaft."""
-    commands = LOADS | {
-        "`GET`": ("GET", f"key:{RANDOM}"),
-        "`SET` of 16 KiB": ("SET", f"long:{RANDOM}", "x" * 2**14),
-    }
-    loads = [(f"{title}, 1 client", commands[title], 1) for title in ("`SET`", "`GET`")]
-    loads += [(f"{title}, 50 clients", command, 50) for title, command in commands.items()]
-    with cluster() as servers, running(RedisRaft(servers.processes.directory)) as raft:
-        keeper = LOOPBACK, int(servers.behind_valkey("valkey", "--lease-reads").rpartition(":")[2])
-        rows = []
-        for title, command, clients in loads:
-            master = servers.addresses[servers.wait_for_master()].client.endpoint
-            own, built_in, other = median_rates(
-                (keeper, master, raft.leader()),
-                command,
-                clients=clients,
-                seconds=seconds,
-                repeat=repeat,
-            )
-            others = (f"{each:,.0f} ({own / each:.2f})" for each in (built_in, other))
-            rows.append((title, f"{own:,.0f}", *others))
-    columns = ("requests a second", "`multipaxos valkey`", "built-in (ratio)", "RedisRaft (ratio)")
-    method = f"{machine()}\n{report.medians_of(repeat, seconds)}"
-    report.publish("valkey-rates", [report.table(columns, rows), method], rewrites=rewrites)
 
 
 @main.command()
