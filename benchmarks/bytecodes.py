@@ -48,11 +48,21 @@ class Load(NamedTuple):
     command: Sequence[str] = ()
 
 
+SEQUENCE = "<sequence>"
+"""Stands for a number that grows with each request."""
+PROPOSE = ("MULTIPAXOS", "PROPOSE", "library", SEQUENCE, "0")
+SET = ("SET", "head", SEQUENCE)
+CONDITIONAL = ("TRANSACTION", "2", "WATCHED", "gone", "3", *SET, "3", "SET", "piece", SEQUENCE)
+
 LOADS = {
     "one": Load("a write", clients=1, rounds=100),
     "follower": Load("a write at a follower", clients=1, rounds=100, is_at_follower=True),
     "many": Load("one of 256 writes together", clients=256, rounds=2),
     "database": Load("the same in database 1", clients=256, rounds=2, database=1),
+    "library": Load("the library's set", clients=1, rounds=100, command=(*PROPOSE, *SET)),
+    "transaction": Load(
+        "a condition and two writes", clients=1, rounds=100, command=(*PROPOSE, *CONDITIONAL)
+    ),
 } | {
     name: Load(title, clients=50, rounds=4, command=command)
     for name, (title, command) in zip(
@@ -278,6 +288,7 @@ def _request(number: int, command: Sequence[str] = ()) -> bytes:
     from multipaxos.client.wire import pack  # noqa: PLC0415 - see serve
 
     if command:
+        command = [word.replace(SEQUENCE, str(time.monotonic_ns() // 1000)) for word in command]
         drawn = (f"{random.randrange(queue_loads.KEYS):012}" for _ in command)
         return pack(*(word.replace(queue_loads.RANDOM, next(drawn)).encode() for word in command))
     # Like most random bytes, these are no UTF-8. Each write changes its key's value.
@@ -308,7 +319,7 @@ def write(
             if not waiting:
                 return turns
         for client in select.select(waiting, [], [], 0)[0]:
-            if not (reply := client.recv(1024)).startswith((b"+OK", b":")):
+            if not (reply := client.recv(1024)).startswith((b"+OK", b":", b"*2")):
                 raise click.ClickException(f"A wrong reply: {reply!r:.60}")
             waiting.remove(client)
     raise click.ClickException("A write got no answer without a timer.")

@@ -30,6 +30,7 @@ from multipaxos.machines.keyed import ANNOUNCING, COMMANDS, WALKING, KeyedMachin
 from multipaxos.machines.keyspace import allowances
 from multipaxos.machines.keyspace.additions import split_additions
 from multipaxos.machines.keyspace.databases import (
+    TAG,
     Flushed,
     only,
     split_name,
@@ -64,6 +65,7 @@ from multipaxos.machines.pipelines import (
     MALFORMED,
     NAMES,
     PIPELINE,
+    PIPELINE_CHARACTERS_MAX,
     PIPELINE_COMMANDS_MAX,
     READS,
     REPLY,
@@ -109,6 +111,7 @@ from multipaxos.machines.texts.sizes import (
 )
 from multipaxos.machines.versions import earlier
 from multipaxos.machines.versions.seventh_reserve import reserve_for
+from multipaxos.thresholds import LONG_WORDS
 
 BUILT_BYTES_MAX = BYTES_PER_WORK * BRIEF_WORK
 """
@@ -215,9 +218,10 @@ def run(machine: KeyedMachine, keys: Keyspace, command: Command) -> Result:
         return machine.result_in(keys, command)
     conditions, commands = parts_of(command)
     if conditions:
-        if not all(holds(machine, keys, condition) for condition in conditions):
+        if not all(map(partial(holds, machine, keys), conditions)):
             return None
-        keys.time = _time_of(conditions, keys.time)
+        if AT in map(itemgetter(0), conditions):
+            keys.time = _time_of(conditions, keys.time)
         if conditions[0][0] == REPLY:
             # These are a script's writes. The server that ran the script has already enforced the
             # limits of scripts, so no limit applies here.
@@ -283,13 +287,20 @@ def holds(machine: KeyedMachine, keys: Keyspace, condition: Command) -> bool:
         )
         return fingerprint(result) == condition[1]
     if condition[0] == WATCHED:
-        value = condition[2:]
+        if not condition[1].startswith(TAG):
+            return _has_value(keys, *condition[1:])
         (is_same,) = [
-            keys.kind(key) == STRING and keys.holds(key, *value) if value else not keys.exists(key)
-            for key in keys.visiting(condition[1:2])
+            _has_value(keys, key, *condition[2:]) for key in keys.visiting(condition[1:2])
         ]
         return is_same
     return condition[0] != WRITTEN
+
+
+def _has_value(keys: Keyspace, key: str, value: str | None = None) -> bool:
+    """Tell whether *key* holds the string *value*, or is missing if that is None."""
+    if value is None:
+        return not keys.exists(key)
+    return keys.kind(key) == STRING and keys.holds(key, value)
 
 
 def _may_write(machine: StateMachine, command: Command) -> bool:
@@ -344,6 +355,8 @@ def command_from(machine: StateMachine, name: str, arguments: Iterable[bytes]) -
     keyed = inner(machine)
     if not (is_bounded(machine) and isinstance(keyed, KeyedMachine)):
         return (name, *map(text_of, arguments))
+    if name in NAMES and (plain := _plain_texts(arguments := [*arguments])):
+        return (name, *plain)
     # Encoding in base64 ("packing") is quick, and escaping is slow. So first pack every binary
     # argument. Afterwards, escape only the arguments that are not stored values, such as keys.
     command = (name, *map(compact_value_of, arguments))
@@ -355,6 +368,14 @@ def command_from(machine: StateMachine, name: str, arguments: Iterable[bytes]) -
         commands = [_with_escapes(keyed, one) for one in unpack(command)]
         return (name, *pack(commands, reads=False)[1:])
     return command  # The pipeline is malformed, and will be refused later.
+
+
+def _plain_texts(words: Sequence[bytes]) -> list[str] | None:
+    """Decode all *words* in one go; None unless they are short, and ASCII without zeros."""
+    if len(words) > LONG_WORDS or sum(map(len, words)) > PIPELINE_CHARACTERS_MAX:
+        return None
+    joined = b"".join(words)
+    return [*map(bytes.decode, words)] if joined.isascii() and 0 not in joined else None
 
 
 def _with_escapes(machine: KeyedMachine, command: Command) -> Command:

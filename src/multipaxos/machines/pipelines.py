@@ -133,6 +133,17 @@ class Parts(NamedTuple):
     commands: tuple[Command, ...]
 
 
+_recent_parts: dict[int, tuple[Command, Parts]] = {}
+"""
+The last few short transactions with their parts, by identity.
+
+A server asks for a transaction's parts a dozen times. Each entry keeps its transaction alive, so no
+other object can have the same identity.
+"""
+_RECENT_MAX = 64
+_RECENT_CHARACTERS_MAX = 32 * 1024
+
+
 class Watch(NamedTuple):
     """What a transaction watches: the keys given to WATCH, and since which log entry."""
 
@@ -365,14 +376,22 @@ def parts_of(command: Command) -> Parts:
 
     A plain command, or a malformed pipeline, is returned as the only command.
     """
+    if command[0] == TRANSACTION and (recent := _recent_parts.get(id(command))):
+        return recent[1]
     try:
         parts, count = unpack(command) if command[0] in NAMES else (command,), 0
     except ValueError:
         return Parts((), (command,))
-    if command[0] == TRANSACTION:
-        while count < len(parts) and parts[count][0] in CONDITIONS:
-            count += 1
-    return Parts(parts[:count], parts[count:])
+    if command[0] != TRANSACTION:
+        return Parts((), parts)
+    while count < len(parts) and parts[count][0] in CONDITIONS:
+        count += 1
+    found = Parts(parts[:count], parts[count:])
+    if len(command) <= LONG_WORDS and sum(map(len, command)) <= _RECENT_CHARACTERS_MAX:
+        if len(_recent_parts) >= _RECENT_MAX:
+            _recent_parts.clear()
+        _recent_parts[id(command)] = command, found
+    return found
 
 
 def commands_of(command: Command) -> tuple[Command, ...]:
@@ -402,9 +421,9 @@ def each_in(pipeline: Command, change: Callable[[Command], Command]) -> Command:
     A transaction's conditions stay as they are. A malformed pipeline is returned unchanged.
     """
     conditions, commands = parts_of(pipeline)
-    if commands == (pipeline,):
+    if commands == (pipeline,) or (changed := tuple(map(change, commands))) == commands:
         return pipeline
-    return _packed(pipeline[0], chain(conditions, map(change, commands)))
+    return _packed(pipeline[0], chain(conditions, changed))
 
 
 def knows_watches(machine: StateMachine) -> bool:

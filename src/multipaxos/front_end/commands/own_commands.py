@@ -8,7 +8,7 @@ servers of a cluster use the same version.
 import re
 import secrets
 from collections.abc import Sequence
-from functools import partial
+from functools import lru_cache, partial
 
 import msgspec
 
@@ -69,6 +69,7 @@ from multipaxos.machines.texts import bytes_of, escapes
 from multipaxos.system.clock import wall_milliseconds
 
 _DIGITS = re.compile("[0-9]+")
+_pipelined = lru_cache(maxsize=16)(Pipelined)
 
 COMMANDS = Table()
 COMMANDS.serves("MULTIPAXOS HELLO [cluster uid]", "MULTIPAXOS STATUS", needs=LOGIN)(ask)
@@ -89,7 +90,7 @@ def machine_command(
         return _change_command(arguments, rules)
     machine = rules.machine
     if known == TRANSACTION and knows_transactions(machine):
-        machine = Pipelined(machine)
+        machine = _pipelined(machine)
     elif known not in machine.forms:
         raise unknown_command(name, arguments)
     check_sizes(arguments, rules)
