@@ -237,6 +237,7 @@ class FakeCluster:
         self.servers = {endpoint: FakeServer(self, endpoint) for endpoint in endpoints or THREE}
         self.chain = "first"
         self.succeeds = ""
+        self.master: str | None = None
         self.newborn: set[str] = set()
         self.progress: dict[str, int] = {}
         self._others = itertools.count(1)
@@ -291,6 +292,7 @@ class FakeCluster:
             "uid": server.endpoint[0],
             "cluster": "main",
             "chain": self.chain,
+            "master": self.master,
             "succeeds": self.succeeds,
             "link": server.link_in_progress - 1,
             "members": [

@@ -221,6 +221,8 @@ INTERNAL = frozenset(
         "LINE_CHARACTERS_MAX",
         "SUBMITTED_MAX",
         "EVALUATED_MAX",
+        "MOVE_SHARE_MAX",
+        "MOVE_SECONDS_MAX",
         "BOUNDS_CHARACTERS_MAX",
         "CHILDREN_MAX",
         "LEAF_CHARACTERS_MAX",

@@ -57,6 +57,7 @@ def connect_async(  # noqa: PLR0913 - the same arguments as connect
         identities=identities,
         tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
         opens_itself=open_streams is not connect_streams,
+        seeks_master=True,
     )
     return Connecting(AsyncValue(pool, timeout_seconds=check_timeout(timeout_seconds)))
 

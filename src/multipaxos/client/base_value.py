@@ -45,6 +45,8 @@ class BaseValue:
         self.timeout_seconds = timeout_seconds
         self._pool = lanes
         """The sessions, each with its own connection, through which requests are sent."""
+        self._home = lanes.without_route()
+        """The sessions that still ask the first server, once the others have gone to the master."""
         self._coalescer = self._coalescer_type(lanes)
         """Batches concurrent calls into shared requests."""
 
@@ -93,14 +95,16 @@ class BaseValue:
             session.uses_bytes |= has_bytes(key)
             return session.question(packed, deadline=deadline)
 
-        server, reply = await self._run(ask, seconds=timeout_seconds)
+        server, reply = await self._run(ask, seconds=timeout_seconds, is_local=True)
         chosen = chosen_in(outcome_of(reply, is_in_bytes=has_bytes(key)))
         return StaleValue(value=checked_text(chosen.result), link=chosen.link, server=shown(server))
 
     async def _status(self, *, timeout_seconds: Timeout = None) -> dict[str, Any]:
         """Return the status of the server in use, as ``multipaxos status`` shows it."""
         packed = pack("MULTIPAXOS", "STATUS")
-        _, reply = await self._run(ClientSession.question, packed, seconds=timeout_seconds)
+        _, reply = await self._run(
+            ClientSession.question, packed, seconds=timeout_seconds, is_local=True
+        )
         if (text := text_or_none(reply)) is None:
             raise ProtocolError("the server's answer is empty")
         return dict(json.loads(text))
@@ -116,6 +120,7 @@ class BaseValue:
         A request that was already sent may still take effect.
         """
         self._pool.close()
+        self._home.close()
 
     async def _connect(self) -> Self:
         try:
@@ -132,7 +137,12 @@ class BaseValue:
         return await self._run(partial(reconfigure_through, force=force), change)
 
     async def _run(
-        self, work: Callable[..., Awaitable[A]], *arguments: object, seconds: Timeout = None
+        self,
+        work: Callable[..., Awaitable[A]],
+        *arguments: object,
+        seconds: Timeout = None,
+        is_local: bool = False,
     ) -> A:
         seconds = self.timeout_seconds if seconds is None else check_timeout(seconds)
-        return await self._pool.run(work, *arguments, deadline=self._pool.seconds() + seconds)
+        pool = self._home if is_local and self._pool.route.was_used else self._pool
+        return await pool.run(work, *arguments, deadline=pool.seconds() + seconds)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, TypeAlias
 from multipaxos.client.addresses import check_database, read_addresses
 from multipaxos.client.chain_record import ChainRecord
 from multipaxos.client.errors import BadArgumentError
+from multipaxos.client.master_route import MasterRoute
 from multipaxos.client.pool import Pool
 from multipaxos.client.servers import Endpoint, Identity, Servers, check_name
 from multipaxos.client.shell import Shell
@@ -36,6 +37,7 @@ def pool_for(  # noqa: PLR0913 - it takes the arguments of connect
     identities: Mapping[Endpoint, Identity] | None = None,
     opens_itself: bool = False,
     record: ChainRecord | None = None,
+    seeks_master: bool = False,
 ) -> Pool:
     """
     Return a pool that is not connected yet, or raise BadArgumentError.
@@ -49,6 +51,8 @@ def pool_for(  # noqa: PLR0913 - it takes the arguments of connect
     is chosen by the configuration's path or by the addresses.
 
     *opens_itself* is true if the caller has supplied its own function to open connections.
+
+    With *seeks_master*, commands go to the master, if *where* has its address.
     """
     if user is not None and not (type(user) is str and is_user_name(user)):
         raise BadArgumentError(f"user must be the name of a user, not {user!r}")
@@ -80,6 +84,7 @@ def pool_for(  # noqa: PLR0913 - it takes the arguments of connect
         password=own_password if password is None else password,
         user=user,
         database=check_database(0 if database is None else database),
+        route=MasterRoute(endpoints if seeks_master else ()),
         make_shell=lambda: make_shell(tls),
     )
 

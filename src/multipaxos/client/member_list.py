@@ -59,6 +59,8 @@ class MemberList:
     """The number of the log entry that last changed the members or the rules."""
     members: tuple[Member, ...]
     rules: Mapping[str, int]
+    master: str | None = None
+    """The uid of the master; None if there is none, or if the server is too old to say."""
 
     def endpoints(self) -> dict[Endpoint, Identity]:
         """Return the client endpoints of the members that vote."""
@@ -93,6 +95,7 @@ def read_member_list(reply: Any) -> MemberList:
             since=told["charter_since"] or 0,
             members=tuple(Member(**member) for member in told["members"] or ()),
             rules={**(told["rules"] or {}), **told.get("later_rules", {})},
+            master=told.get("master"),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise ProtocolError(f"the server answered {reply!r} to MULTIPAXOS MEMBERS") from error

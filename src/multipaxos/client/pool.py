@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from multipaxos.client.errors import ClosedError, NotReachableError
+from multipaxos.client.master_route import MasterRoute
 from multipaxos.client.servers import Servers
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import Shell
@@ -66,6 +67,8 @@ class Pool:
     make_shell: Callable[[], Shell]
     user: str | None = None
     database: int = 0
+    route: MasterRoute = field(default_factory=lambda: MasterRoute(()))
+    """Where commands go. By default, each session stays at its server."""
     seconds: Callable[[], float] = boot_seconds
     sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
     """All the sessions that :meth:`run` uses for requests, whether busy or idle."""
@@ -182,6 +185,19 @@ class Pool:
             user=self.user,
             password=self.password,
             database=self.database,
+            route=self.route,
+        )
+
+    def without_route(self) -> "Pool":
+        """Return another pool for the same servers, whose sessions never move to the master."""
+        return Pool(
+            name=self.name,
+            servers=self.servers,
+            password=self.password,
+            make_shell=self.make_shell,
+            user=self.user,
+            database=self.database,
+            seconds=self.seconds,
         )
 
     def drop(self, session: ClientSession) -> None:

@@ -23,6 +23,7 @@ from multipaxos.client.errors import (
     ProtocolError,
     RefusedError,
 )
+from multipaxos.client.master_route import MOVE_SECONDS_MAX, MOVE_SHARE_MAX, MasterRoute
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.request_state import RequestState
 from multipaxos.client.servers import NAME_LENGTH_MAX, Attempts, Endpoint, Servers, shown
@@ -101,6 +102,7 @@ class ClientSession:
     user: str | None = None
     password: str | None = field(default=None, repr=False)
     database: int = 0
+    route: MasterRoute = field(default_factory=lambda: MasterRoute(()))
 
     def __post_init__(self) -> None:
         """Start without a connection."""
@@ -151,6 +153,7 @@ class ClientSession:
         request: Request | None = None
         is_in_bytes = has_bytes(command)
         self.uses_bytes |= is_in_bytes
+        await self._move_to(self.route.target, deadline)
         state = RequestState()
         attempts = self._attempts(deadline)
         attempts.patience += sum(map(len, command)) / SLOWEST_BYTES_A_SECOND
@@ -180,6 +183,7 @@ class ClientSession:
             except ClientError as error:
                 if state.is_hopeless(server, error, self.servers):
                     break
+            self.route.failed(server, self.seconds())
             await attempts.failed(server)
         return state.outcome()
 
@@ -327,6 +331,20 @@ class ClientSession:
             return  # The server runs an older version, or has no state yet.
         self._follow_chain(server, member_list)
         self.servers.learn(member_list.endpoints())
+        self.route.hear(server, member_list, self.seconds())
+
+    async def _move_to(self, master: Endpoint | None, deadline: float) -> None:
+        """Connect to *master* if that is quick. Otherwise the request goes to any server."""
+        if master is None or master == self.server:
+            return
+        self.route.was_used = True
+        now = self.seconds()
+        seconds = min(MOVE_SECONDS_MAX, MOVE_SHARE_MAX * (deadline - now))
+        try:
+            await self.attend(master, deadline=now + seconds)
+        except ClientError:
+            self.server = None
+            self.route.failed(master, self.seconds())
 
     def _follow_chain(self, server: Endpoint, member_list: MemberList) -> None:
         known, succeeds, link = self.servers.chain, member_list.succeeds, member_list.link

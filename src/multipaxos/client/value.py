@@ -44,7 +44,8 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
     Each address is a ``host:port`` string or a Redis URL. Pass several strings, or one
     comma-separated string. The addresses are tried in the order given. Instead of addresses, you
     can pass the servers' configuration: a Config, or the path of a ``.toml`` file. *user*,
-    *password* and *database* override the values in a URL.
+    *password* and *database* override the values in a URL. Commands soon go straight to the master,
+    if it is among these addresses.
 
     Every call ends within *timeout_seconds*. *name* is the prefix of this client's ids in the
     servers' traces. *identities* says which server is expected at each endpoint; if a different
@@ -75,6 +76,7 @@ def connect(  # noqa: PLR0913 - all but the first have names and defaults
         identities=identities,
         tls_files=(tls_ca_file, tls_certificate_file, tls_key_file),
         opens_itself=open_socket is not socket.create_connection,
+        seeks_master=True,
     )
     return connect_pool(pool, check_timeout(timeout_seconds))
 

@@ -141,6 +141,7 @@ def members(
         "chain": replica.chain_id,
         "succeeds": predecessor_of(replica.founding),
         "link": replica.instance - 1,
+        "master": replica.master,
     }
     return json.dumps({**about, **told})
 
