@@ -193,6 +193,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "console": check_here,
     "console live": check_live,
     "console course": check_here,  # tests/attack runs it, after the starter is written.
+    "console hall": check_shown,  # tests/live/test_objects.py runs it.
     "console shell": check_elsewhere,
 }
 """Whatever is not in here must not be in a document."""

@@ -421,7 +421,7 @@ UNDER_TWISTED = """
 import sys
 from twisted.internet.defer import Deferred
 from twisted.internet.task import react
-from multipaxos import ReplicatedValue
+from multipaxos import ReplicatedDict, ReplicatedValue
 
 async def main(reactor):
     changes = []
@@ -437,6 +437,11 @@ async def main(reactor):
     watch = b.watch()
     await a.set("hello")
     print(await b.get(), (await watch.__anext__()).value, await c.compare_and_set("hello", "bye"))
+    counts = ReplicatedDict(a, type=int)
+    add = a.atomic(lambda: counts.update(n=counts.get("n", 0) + 1))
+    for call in [Deferred.fromCoroutine(add()) for _ in range(5)]:
+        await call
+    assert await a.atomic(counts.copy)() == {"n": 5}
     for value in (a, b, c):
         await value.stop()
     of_the_program.cancel()

@@ -17,7 +17,7 @@ from click.testing import CliRunner
 from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster, clear_away
 from tests.users.server import user
 
-from multipaxos import connect, connect_async
+from multipaxos import ReplicatedDict, connect, connect_async
 from multipaxos.cli import main
 from multipaxos.client import AuthenticationError, RefusedError, Value
 from multipaxos.client.streams import NARROW_MAX
@@ -230,3 +230,20 @@ def test_what_a_removed_user_follows_ends(
             _, said = locks.communicate(timeout=WAIT_SECONDS_MAX)
 
     assert (locks.returncode, b"refuses the password" in said) == (1, True)
+
+
+def test_an_atomic_call_without_the_right_fails_alone(cluster: LiveCluster) -> None:
+    """The calls that would have shared its read and its commit succeed."""
+
+    async def add_to_all() -> list[Any]:
+        login = {"user": "ann", "password": "pw", "timeout_seconds": WAIT_SECONDS_MAX}
+        async with connect_async(cluster.addresses, **login) as store:
+            sums = ReplicatedDict(store, "", type=int)
+            add = store.atomic(lambda key: sums.update({key: sums.get(key, 0) + 1}) or sums[key])
+            calls = map(add, ["ann/sum", "bob/sum", "ann/sum"])
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+    first, refused, second = asyncio.run(add_to_all())
+
+    assert (first, second, type(refused)) == (1, 2, RefusedError)
+    assert "NOPERM" in str(refused)

@@ -30,7 +30,8 @@ for package in (multipaxos.client, multipaxos.recipes):
         __import__(found.name)
 import multipaxos.patroni.section
 with multipaxos.connect(sys.argv[1]) as store, multipaxos.recipes.Lock(store, key="job"):
-    store.set("holder", "the wheel")
+    names = multipaxos.ReplicatedDict(store, type=str)
+    store.set("holder", store.atomic(names.setdefault)("name", "the wheel"))
 try:
     multipaxos.ReplicatedValue
 except ImportError as error:

@@ -25,7 +25,7 @@ FIRST_SEEDS = {
 RUNS_MAX = 100
 
 
-@pytest.mark.parametrize("seed", [9, 15, 21])
+@pytest.mark.parametrize("seed", [9, 15, 87])
 def test_the_promises_hold_across_disasters(seed: int) -> None:
     """The runs have a full store, an election, locks and crowds."""
     report = play((seed, None))

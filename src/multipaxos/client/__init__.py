@@ -20,6 +20,7 @@ Reading order:
    ``servers``, ``watching`` and ``reconfiguration``.
 3. The I/O layer, ``shell``, and its two implementations: ``blocking`` and ``asynchronous``.
 4. Support for many concurrent callers: ``pool``, ``coalescing`` and ``streams``.
+5. Typed dicts and atomic functions: ``mapping``, ``codecs`` and ``atomic``.
 
 The module ``client`` has a simpler client without retries, which the command line uses.
 

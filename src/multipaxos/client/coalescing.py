@@ -230,7 +230,11 @@ async def send_batch(pool: Pool, callers: Sequence[Caller]) -> None:
 def _batch_command(callers: Sequence[Caller]) -> Words:
     if len(callers) == 1:
         return callers[0].command
-    commands = [caller.command for caller in callers]
+    return together([caller.command for caller in callers])
+
+
+def together(commands: Sequence[Words]) -> Words:
+    """Return a request that runs *commands* at one moment, with a result for each."""
     is_in_bytes = all(map(has_bytes, commands))
     as_word = value_of if is_in_bytes else escapes.text_of
     words = [(name.upper(), *map(as_word, map(in_bytes, rest))) for name, *rest in commands]

@@ -1,27 +1,43 @@
 """A dict-like view of the keys in a replicated store. The values are stored as JSON."""
 
-import json
-import warnings
-from collections.abc import ItemsView, Iterator, MutableMapping, ValuesView
-from typing import Any
+from collections.abc import (
+    ItemsView,
+    Iterable,
+    Iterator,
+    KeysView,
+    Mapping,
+    MutableMapping,
+    ValuesView,
+)
+from contextlib import suppress
+from typing import Any, Generic, overload
 
-from typing_extensions import override
+from typing_extensions import TypeVar, override
 
-from multipaxos.client.methods import BlockingMethods
+from multipaxos.client.atomic.requests import CLAIM_SUFFIX
+from multipaxos.client.atomic.run import Run, current_run
+from multipaxos.client.codecs import Codec, TypedCodec
+from multipaxos.client.methods import AsyncMethods, BlockingMethods
 from multipaxos.machines.texts.patterns import literal
+
+V = TypeVar("V", default=Any)
+D = TypeVar("D")
 
 _MISSING: Any = object()
 
 
-class ReplicatedDict(MutableMapping[str, Any]):
+class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     """
     A dict-like view of those keys in *store* that begin with *prefix*.
 
-    The keys are strings, and the values are stored as JSON. *store* must be a blocking store, not
-    an asyncio one.
+    The keys are strings, and the values are stored as JSON. With *type*, they are objects of that
+    type: a dataclass, a pydantic model, or anything else that msgspec knows.
 
-    Nothing is cached: each operation is a request, and raises the store's errors. A value that is
-    read is a copy, so assign it again after changing it. ``d[key] += 1`` is two requests.
+    Within a function under ``@store.atomic``, it behaves like an ordinary dict, and a change in
+    place is written too. With an asyncio store, it works only there.
+
+    Elsewhere each operation is a request, and raises the store's errors. A value that is read is a
+    copy, so assign it again after changing it. ``d[key] += 1`` is two steps.
 
     >>> settings = ReplicatedDict(dictionary, "settings/")
     >>> settings["database"] = {"host": "alpha", "port": 5432}
@@ -31,34 +47,72 @@ class ReplicatedDict(MutableMapping[str, Any]):
     (3, ['database', 'retries'])
     """
 
-    def __init__(self, store: BlockingMethods, prefix: str = "dict/") -> None:
-        """Wrap *store*. Raises TypeError for an asyncio store, since dict syntax cannot await."""
-        if not isinstance(store, BlockingMethods):
-            raise TypeError("a ReplicatedDict needs connect() or a BlockingReplicatedValue")
-        self.store = store
+    @overload
+    def __init__(
+        self, store: BlockingMethods | AsyncMethods, prefix: str = ..., *, type: type[V]
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self, store: BlockingMethods | AsyncMethods, prefix: str = ..., *, type: object = ...
+    ) -> None: ...
+
+    def __init__(
+        self,
+        store: BlockingMethods | AsyncMethods,
+        prefix: str = "dict/",
+        *,
+        type: object = None,  # noqa: A002 - as in msgspec
+    ) -> None:
+        """Wrap *store*; nothing is read yet. An asyncio store needs a *type*."""
+        is_awaited = type is not None and isinstance(store, AsyncMethods)
+        if not (isinstance(store, BlockingMethods) or is_awaited):
+            raise TypeError(
+                "a ReplicatedDict needs connect() or a BlockingReplicatedValue; with type=, it "
+                "also takes await connect_async() or a ReplicatedValue"
+            )
+        self.store: Any = store
         self.prefix = prefix
+        self._codec = Codec() if type is None else TypedCodec(type)
 
     @override
-    def __getitem__(self, key: str) -> Any:
-        return self._decode(key, self.store.get(self._stored(key)))
+    def __getitem__(self, key: str) -> V:
+        stored = self._stored(key)
+        if (run := self._run()) is None:
+            return self._decode(key, self.store.get(stored))
+        if not run.has(stored):
+            raise KeyError(key)
+        value: V = run.get(stored, self._codec)
+        return value
 
     @override
-    def __setitem__(self, key: str, value: Any) -> None:
-        self.store.set(self._stored(key), _encode(value))
+    def __setitem__(self, key: str, value: V) -> None:
+        stored = self._stored(key)
+        if run := self._run():
+            run.assign(stored, value, self._codec)
+        elif self._needs_function():
+            self.update({key: value})
+        else:
+            self.store.set(stored, self._codec.encode(stored, value))
 
     @override
     def __delitem__(self, key: str) -> None:
-        if not self.store.delete(self._stored(key)):
+        stored, run = self._stored(key), self._run()
+        if run and run.has(stored):
+            run.delete(stored)
+        elif run or not self.store.delete(stored):
             raise KeyError(key)
 
     @override
     def __contains__(self, key: object) -> bool:
-        return isinstance(key, str) and bool(self.store.exists(self._stored(key)))
+        exists = run.has if (run := self._run()) else self.store.exists
+        return isinstance(key, str) and bool(exists(self._stored(key)))
 
     @override
     def __iter__(self) -> Iterator[str]:
-        stored = self.store.keys(literal(self.prefix) + "*")
-        return (key.removeprefix(self.prefix) for key in stored)
+        run = self._run()
+        stored = run.listing(self.prefix) if run else self.store.keys(literal(self.prefix) + "*")
+        return (key.removeprefix(self.prefix) for key in stored if not key.endswith(CLAIM_SUFFIX))
 
     @override
     def __len__(self) -> int:
@@ -68,87 +122,108 @@ class ReplicatedDict(MutableMapping[str, Any]):
     def __repr__(self) -> str:
         return f"<ReplicatedDict {self.prefix!r}>"
 
-    def copy(self) -> dict[str, Any]:
+    def get_many(self, *keys: str) -> list[V | None]:
+        """Return the values of *keys* with one read; None for each key that does not exist."""
+        if (run := self._run()) is None:
+            return [*self.store.atomic(self.get_many)(*keys)]
+        run.need(map(self._stored, keys))
+        return [*map(self.get, keys)]
+
+    def copy(self) -> dict[str, V]:
         """Return an ordinary dict of all items, as they were at one moment."""
+        if self._run():
+            return {key: self[key] for key in self}
         found = self.store.get_prefix(self.prefix)
         texts = {key.removeprefix(self.prefix): text for key, text in found.items()}
         return {key: self._decode(key, text) for key, text in texts.items()}
 
     @override
-    def items(self) -> ItemsView[str, Any]:
+    def keys(self) -> KeysView[str]:
+        """Return a view of the keys. An atomic function may return it."""
+        return dict.fromkeys(self).keys() if self._run() else super().keys()
+
+    @override
+    def items(self) -> ItemsView[str, V]:
         """Return all items, as they were at one moment."""
         return self.copy().items()
 
     @override
-    def values(self) -> ValuesView[Any]:
+    def values(self) -> ValuesView[V]:
         """Return all values, as they were at one moment."""
         return self.copy().values()
 
     @override
-    def update(self, other: Any = (), /, **more: Any) -> None:
+    def update(  # type: ignore[override]
+        self, other: Mapping[str, V] | Iterable[tuple[str, V]] = (), /, **more: V
+    ) -> None:
         """Set all these items in one step."""
-        items = dict(other, **more).items()
-        self.store.set_many({self._stored(key): _encode(value) for key, value in items})
+        items = dict(other, **more)
+        if self._needs_function():
+            self.store.atomic(super().update)(items)
+        else:
+            encode = self._codec.encode
+            self.store.set_many({self._stored(key): encode(key, items[key]) for key in items})
 
     @override
-    def setdefault(self, key: str, default: Any = None, /) -> Any:
+    def setdefault(self, key: str, default: V = None, /) -> V:  # type: ignore[assignment]
         """Set *key* unless it exists, in one step; return its value."""
-        text = _encode(default)
+        if self._run():
+            return super().setdefault(key, default)
+        text = self._codec.encode(self._stored(key), default)
         old = self.store.call("SET", self._stored(key), text, "NX", "GET")
         return self._decode(key, text if old is None else old)
+
+    @overload
+    def pop(self, key: str, /) -> V: ...
+
+    @overload
+    def pop(self, key: str, default: D, /) -> V | D: ...
 
     @override
     def pop(self, key: str, default: Any = _MISSING, /) -> Any:
         """Remove *key* and return its value, in one step: only one caller gets it."""
-        old = self.store.call("GETDEL", self._stored(key))
-        return default if old is None and default is not _MISSING else self._decode(key, old)
+        try:
+            if self._needs_function():
+                return self.store.atomic(super().pop)(key)
+            return self._decode(key, self.store.call("GETDEL", self._stored(key)))
+        except KeyError:
+            if default is _MISSING:
+                raise
+            return default
 
     @override
-    def popitem(self) -> tuple[str, Any]:
+    def popitem(self) -> tuple[str, V]:
         """Remove and return some item; only one caller gets it."""
         for key in self:
-            if (old := self.store.call("GETDEL", self._stored(key))) is not None:
-                return key, self._decode(key, old)
+            with suppress(KeyError):
+                return key, self.pop(key)
         raise KeyError("the dict is empty")
 
     @override
     def clear(self) -> None:
         """Remove all items; one that is added meanwhile may stay."""
+        if self._run():
+            raise TypeError("an atomic function cannot clear a dict: use store.delete_prefix")
         self.store.delete_prefix(self.prefix)
+
+    def _run(self) -> Run | None:
+        """Return the run of the atomic function that the caller is in, if any."""
+        run = current_run(self.store)
+        if run is None and isinstance(self.store, AsyncMethods):
+            raise TypeError("with an asyncio store, use a dict in a function under @store.atomic")
+        return run
+
+    def _needs_function(self) -> bool:
+        """Tell whether to write in an atomic function. A typed dict checks what it replaces."""
+        return self._run() is not None or self._codec.type is not None
 
     def _stored(self, key: object) -> str:
         if not isinstance(key, str):
             raise TypeError(f"the keys of a ReplicatedDict are texts, not {type(key).__name__}")
         return self.prefix + key
 
-    def _decode(self, key: str, text: str | None) -> Any:
+    def _decode(self, key: str, text: str | None) -> V:
         if text is None:
             raise KeyError(key)
-        return from_json(self._stored(key), text)
-
-
-def from_json(key: str, text: str) -> Any:
-    """Parse the JSON *text* that is stored at *key*. Raises a ValueError that names the key."""
-    try:
-        return json.loads(text)
-    except (ValueError, RecursionError) as error:
-        raise ValueError(f"the key {key!r} does not hold JSON: {error}") from None
-
-
-def _encode(value: Any) -> str:
-    """Return *value* as JSON. Raises or warns if it would be read back as something else."""
-    text = json.dumps(value, allow_nan=False)
-    parts = [value]
-    while parts:
-        match part := parts.pop():
-            case dict():
-                for key in part:
-                    if not isinstance(key, str):
-                        raise TypeError(f"JSON has only texts as keys: write {key!r} as a text")
-                parts += part.values()
-            case list():
-                parts += part
-            case tuple():
-                warnings.warn("JSON has no tuples: this one comes back as a list", stacklevel=3)
-                parts += part
-    return text
+        value: V = self._codec.decode(self._stored(key), text)
+        return value

@@ -7,15 +7,20 @@ blocking versions.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
+from functools import cached_property, partial
+from inspect import getmembers, isfunction
 from itertools import chain, starmap
 from math import inf
 from types import NoneType
-from typing import Any, AnyStr
+from typing import Any, AnyStr, ParamSpec, TypeVar
 
 from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
+from multipaxos.client.atomic.run import current_run
+from multipaxos.client.atomic.runner import Runner
+from multipaxos.client.atomic.threads import ThreadRunner
 from multipaxos.client.calls import (
     Argument,
     Snapshot,
@@ -43,6 +48,9 @@ from multipaxos.machines.keyspace.entries import NO_END, NO_KEY
 from multipaxos.machines.pipelines import pack_conditional
 from multipaxos.machines.texts.patterns import literal
 
+P = ParamSpec("P")
+R = TypeVar("R")
+
 KEYS_PER_DELETE = 1000
 """
 The most keys that ``delete_prefix`` puts in one DEL command. This many keys fit in one request,
@@ -52,6 +60,24 @@ even if they all have the maximum length.
 SCAN_COUNT = 100
 """The approximate number of keys to fetch at a time."""
 SCAN_END = "0"
+
+
+class _NotAtomic(partial[Any]):
+    """
+    A store's method that raises TypeError within an atomic function.
+
+    The method cannot check that itself: a plain function cannot await it, so it would never run.
+    """
+
+    @override
+    def __call__(self, /, *arguments: Any, **options: Any) -> Any:
+        store, *_ = self.args
+        if current_run(store) is not None:
+            raise TypeError(
+                "an atomic function can use its store only through a ReplicatedDict: call the "
+                "store's methods and the recipes before or after it"
+            )
+        return super().__call__(*arguments, **options)
 
 
 class Store(ABC):
@@ -72,6 +98,18 @@ class Store(ABC):
     @abstractmethod
     async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
         """Run *command* through the public ``execute``, and return its outcome, even a failure."""
+
+    @abstractmethod
+    def _new_runner(self) -> Runner:
+        """Return a runner of atomic functions that suits this kind of store."""
+
+    @cached_property
+    def _runner(self) -> Runner:
+        # Only a store that has atomic functions pays for the check in its other methods.
+        for name, method in getmembers(type(self), isfunction):
+            if not name.startswith("_") and name != "atomic":
+                vars(self).setdefault(name, _NotAtomic(method, self))
+        return self._new_runner()
 
     async def _result(self, command: Sequence[Argument], seconds: Timeout, *kinds: type) -> Any:
         """Return the result of *command*, which must be of one of these *kinds*."""
@@ -100,6 +138,20 @@ class AsyncMethods(Store):
     @override
     async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
         return await self.execute(*command, timeout_seconds=seconds)
+
+    @override
+    def _new_runner(self) -> Runner:
+        from multipaxos.client.atomic.tasks import TaskRunner  # noqa: PLC0415 - it imports asyncio
+
+        return TaskRunner(self)
+
+    def atomic(self, function: Callable[P, R]) -> Callable[P, Coroutine[Any, Any, R]]:
+        """
+        Make the plain *function* atomic, as :meth:`BlockingMethods.atomic` does. Await its calls.
+
+        Concurrent calls run one after the other on the event loop, and share a commit.
+        """
+        return self._runner.wrap(function)
 
     # -- one value, or one key ---------------------------------------------------------------------
 
@@ -430,6 +482,29 @@ class BlockingMethods(Store):
     @override
     async def _execute(self, command: Sequence[Argument], seconds: Timeout) -> Outcome:
         return self.execute(*command, timeout_seconds=seconds)
+
+    @override
+    def _new_runner(self) -> Runner:
+        return ThreadRunner(self)
+
+    def atomic(self, function: Callable[P, R]) -> Callable[P, R]:
+        """
+        Make *function* atomic: all that a call does to this store's dicts happens at one instant.
+
+        The function runs in this process, several times for each call, so it must have no side
+        effects. If it raises, the caller gets the exception, and nothing is written. A call ends
+        within the store's timeout. Only after UnknownOutcomeError may it have taken effect, once.
+
+        >>> from multipaxos import ReplicatedDict
+        >>> stock = ReplicatedDict(dictionary, "stock/", type=int)
+        >>> @dictionary.atomic
+        ... def deliver(item: str, count: int) -> int:
+        ...     stock[item] = stock.get(item, 0) + count
+        ...     return stock[item]
+        >>> deliver("nails", 3), deliver("nails", 4)
+        (3, 7)
+        """
+        return self._runner.wrap(function)
 
     def scan(self, pattern: Text = "*", *, timeout_seconds: Timeout = None) -> Iterator[Any]:
         """Yield the keys that match *pattern*, fetched in batches."""

@@ -58,6 +58,7 @@ class EventLoop:
         An explicit *reactor* overrides the detection.
         """
         self._loop = _loop_of_this_task() if reactor is None else None
+        self.is_twisted = self._loop is None
         self._thread = threading.get_ident()
         self._host = _twisted_host(reactor) if self._loop is None else _asyncio_host(self._loop)
         self.reactor = GuestReactor(self._host)

@@ -26,6 +26,7 @@ from multipaxos.client.wire import given, has_bytes, in_bytes, refusal_of
 from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
 from multipaxos.configuration.toml_values import SECONDS_MAX
+from multipaxos.embedding.atomic import EmbeddedRunner
 from multipaxos.embedding.event_loop import EventLoop, NotRunningError
 from multipaxos.embedding.keeper import Keeper
 from multipaxos.embedding.local_watch import LocalWatch, told
@@ -369,6 +370,10 @@ class ReplicatedValue(AsyncMethods):
         return LocalWatch(server, event_loop, key, prefix, from_link)
 
     # -- internals ---------------------------------------------------------------------------------
+
+    @override
+    def _new_runner(self) -> EmbeddedRunner:
+        return EmbeddedRunner(self)
 
     @override
     async def _member_list(self, *, asks_around: bool = False) -> MemberList:

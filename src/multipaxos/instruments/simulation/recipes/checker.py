@@ -62,6 +62,11 @@ The promise that ``run_once`` never skips a period silently.
 If it returns False to one caller, then either another caller begins that period's job, or a warning
 says why the job was skipped.
 """
+ATOMICITY = "Atomicity"
+"""
+The promise that an atomic function sees only whole calls, and all that were acknowledged before its
+own. A call takes effect at most once, and never if it has failed.
+"""
 NO_LEFTOVERS = "NoLeftovers"
 """The promise that a resource which nobody holds or waits for leaves no key behind."""
 

@@ -6,14 +6,18 @@ granted lock or leadership, and its *token* is a fencing token.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from typing_extensions import override
 
-from multipaxos.client.errors import ClientError, UnknownOutcomeError
+from multipaxos.client.atomic.requests import Send
+from multipaxos.client.atomic.runner import Batch
+from multipaxos.client.errors import ClientError, NotReachableError, UnknownOutcomeError
 from multipaxos.client.watching import Change
 from multipaxos.instruments.simulation.recipes import checker
+from multipaxos.instruments.simulation.recipes.transfers import SimulatedRunner
+from multipaxos.machines.state_machine import Command
 from multipaxos.recipes import (
     AsyncConfiguration,
     AsyncCounter,
@@ -243,6 +247,26 @@ class ReadCoversItsLink(AsyncConfiguration):
         return change.link <= self._read_in.get(change.key, 0)
 
 
+class UncheckedAbsence(SimulatedRunner):
+    """The mistake: a commit does not require the keys that were missing to be missing still."""
+
+    @override
+    async def _commit(self, batch: Batch, claims: set[str], send: Send) -> bool:
+        seen: Any = {key: text for key, text in batch.seen.items() if text is not None}
+        return await super()._commit(replace(batch, seen=seen), claims, send)
+
+
+class RerunAfterSilence(SimulatedRunner):
+    """The mistake: a commit that gets no answer counts as not made."""
+
+    @override
+    async def _send(self, deadline: float, command: Command) -> Any:
+        try:
+            return await super()._send(min(deadline, self._now() + 0.2), command)
+        except UnknownOutcomeError as error:
+            raise NotReachableError(str(error)) from error
+
+
 @dataclass(frozen=True)
 class Mistake:
     """
@@ -274,4 +298,6 @@ MISTAKES: Mapping[str, Mistake] = {
     "poll-without-renewal": Mistake(PollWithoutRenewal, "election", checker.EXCLUSION),
     "invented-answer": Mistake(InventedAnswer, "counter", checker.TRUTH),
     "read-covers-its-link": Mistake(ReadCoversItsLink, "configuration", checker.TRUTH),
+    "unchecked-absence": Mistake(UncheckedAbsence, "transfers", checker.ATOMICITY),
+    "rerun-after-silence": Mistake(RerunAfterSilence, "transfers", checker.ATOMICITY),
 }

@@ -63,6 +63,10 @@ class Task:
         self.is_stopped = True
         self.wake()
 
+    def done(self) -> bool:
+        """Tell whether the task, once started, has ended."""
+        return self not in self.program.tasks
+
     def wake(self) -> None:
         """Let the task recheck its wait condition, as soon as its program is not paused."""
         self.program.time.call_at(self.program.paused_until, self.resume)

@@ -37,6 +37,7 @@ from multipaxos.instruments.simulation.recipes.checker import (
 from multipaxos.instruments.simulation.recipes.feed import Feed
 from multipaxos.instruments.simulation.recipes.mistakes import Mistake
 from multipaxos.instruments.simulation.recipes.programs import Program
+from multipaxos.instruments.simulation.recipes.transfers import BANK
 from multipaxos.instruments.simulation.recipes.workloads import (
     SETTINGS,
     SUBJECTS,
@@ -169,6 +170,7 @@ class RecipeRun(RandomRun):
             self.checker.fail(TRUTH, f"nobody has worked on the items {self._open_items()}")
         if not cluster.run_until(lambda: not self._skipped(), limit_seconds=DRAIN_SECONDS_MAX):
             self.checker.fail(EVERY_PERIOD, f"nobody has run or explained {self._skipped()}")
+        self.world.transfers.check(self.checker)
         self._check_views()
         self._check_leftovers()
 
@@ -179,6 +181,7 @@ class RecipeRun(RandomRun):
             requests=result.requests,
             grants=self.checker.grants,
             views=len(self.world.views),
+            transfers=len(self.world.transfers.made),
             **self.mishaps,
             faults=sum(result.happened.values()),
             restores=result.steps_taken.get(StepKind.RESTORE, 0),
@@ -240,7 +243,7 @@ class RecipeRun(RandomRun):
         cluster.run_for(LEASE_MARGIN * max(LEASES) + 2)
         # Keys with these prefixes may remain. Most of them contain data. The others record the
         # periods in which `run_once` ran its job, and take minutes to expire.
-        kept = ("count", BALLAST, SETTINGS, VIEWED, f"once{PERIOD}")
+        kept = ("count", BANK, BALLAST, SETTINGS, VIEWED, f"once{PERIOD}")
         if left := sorted(key for key in feed.texts if not key.startswith(kept)):
             self.checker.fail(NO_LEFTOVERS, f"the programs have left the keys {left}")
 

@@ -23,6 +23,12 @@ from multipaxos.instruments.simulation.recipes.checker import (
     Claim,
 )
 from multipaxos.instruments.simulation.recipes.programs import Program
+from multipaxos.instruments.simulation.recipes.transfers import (
+    Bank,
+    Outcomes,
+    SimulatedRunner,
+    SimulatedStore,
+)
 from multipaxos.recipes import (
     AsyncConfiguration,
     AsyncCounter,
@@ -96,6 +102,7 @@ class World:
     """The items that a worker has finished."""
     views: list[tuple[Program, str, AsyncConfiguration]] = field(default_factory=list)
     """The open views of the settings, each with its program and its prefix."""
+    transfers: Outcomes = field(default_factory=Outcomes)
 
     def make(self, recipe: type, *arguments: object, **options: object) -> Any:
         """Instantiate the class *recipe*, or the deliberately wrong subclass that replaces it."""
@@ -253,6 +260,13 @@ class Workload:
     def configuration(self) -> list["Turn"]:
         """Return a task that changes settings, and one that opens views of them."""
         return [self._configure, self._view]
+
+    def transfers(self) -> list["Turn"]:
+        """Return tasks that move money between accounts with atomic functions."""
+        store = SimulatedStore(self._program, partial(self._world.make, SimulatedRunner))
+        return [Bank(store, self._checker, self._world.transfers).transfer] * self._rng.randint(
+            1, 3
+        )
 
     # -- holding -----------------------------------------------------------------------------------
 
@@ -449,6 +463,6 @@ SUBJECTS: dict[str, Callable[[Workload], list[Turn]]] = {
     for each in (
         *(Workload.lock, Workload.rush, Workload.cron, Workload.hoard, Workload.election),
         *(Workload.semaphore, Workload.queue, Workload.counter, Workload.configuration),
-        *(Workload.once, Workload.crowd),
+        *(Workload.once, Workload.crowd, Workload.transfers),
     )
 }

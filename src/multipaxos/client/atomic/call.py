@@ -1,0 +1,152 @@
+"""One call of an atomic function, through all its runs."""
+
+import pickle
+from collections.abc import Callable
+from contextvars import Context, copy_context
+from copy import deepcopy
+from dataclasses import dataclass, field
+from functools import partial
+from types import CoroutineType, GeneratorType
+from typing import Any
+
+from multipaxos.client.atomic.run import CURRENT, Run, Texts
+from multipaxos.client.codecs import is_data
+from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOutcomeError
+
+NOT_PLAIN = "an atomic function must be a plain def, without async, await or yield"
+
+LOSSES_TO_CLAIM = 3
+"""After this many lost races, a call claims the keys that it has seen others change."""
+SECONDS_TO_CLAIM = 0.2
+"""A slow call claims them sooner, once it has lost this much time."""
+LOSSES_TO_CLAIM_ALL = 6
+"""After this many lost races, it claims all keys that it reads."""
+
+
+def copier_of(arguments: tuple[Any, ...]) -> Callable[[], list[Any]]:
+    """Return a function that copies the data among *arguments*, so that a run may change it."""
+    data = {
+        place: argument
+        for place, argument in enumerate(arguments)
+        if not isinstance(argument, (str, int, bytes)) and is_data(argument)
+    }
+    try:
+        copy = partial(pickle.loads, pickle.dumps(data))
+    except (pickle.PicklingError, AttributeError, TypeError):
+        return lambda: [_copy_of(one) if at in data else one for at, one in enumerate(arguments)]
+    return lambda: [*map(copy().get, range(len(arguments)), arguments)]
+
+
+def _copy_of(argument: object) -> object:
+    try:
+        return deepcopy(argument)
+    except TypeError:
+        return argument  # Besides its fields, it holds something like a store.
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class Call:
+    """A function with its arguments, and what its runs have shown so far."""
+
+    function: Callable[..., Any]
+    arguments: Callable[[], list[Any]]
+    """Returns the arguments for a run. The last ones are passed by their *keywords*."""
+    keywords: tuple[str, ...]
+    deadline: float
+    commit_by: float
+    """No commit is sent after this time, since its outcome would probably be unknown."""
+    context: Context = field(default_factory=copy_context)
+    wake: Callable[[], None] = lambda: None
+    """Wakes the caller, if another task works for it."""
+
+    keys: Texts = field(default_factory=dict)
+    """The keys that its last run has needed, with the values that it saw."""
+    prefixes: set[str] = field(default_factory=set)
+    writes: Texts = field(default_factory=dict)
+    """What its last run would write."""
+    runs: int = 0
+    losses: int = 0
+    """How many of its runs were in vain because of other writers."""
+    contested: set[str] = field(default_factory=set)
+    """The keys that have changed between two of its runs."""
+    attempt_seconds: float = 0.0
+    """How long its last attempt has taken."""
+    silence: str = "its keys could not be read in time"
+    """Why its read has no answer; empty once it has one."""
+    is_committing: bool = False
+    is_done: bool = False
+
+    _seen: Texts = field(default_factory=dict)
+    """Those of *keys* that the last snapshot really had."""
+    _has_returned: bool = False
+    _result: Any = None
+    _error: BaseException | None = None
+
+    def run(self, run: Run) -> None:
+        """Run the function once, and keep its result or its exception."""
+        self.runs += 1
+        self.writes, self._error = {}, None
+        try:
+            self.context.copy().run(self._run, run)
+        except BaseException as error:  # noqa: BLE001 - the caller gets it
+            self._error = error
+        run.is_over = True
+        if isinstance(self._error, KeyboardInterrupt | SystemExit):
+            self.finish()
+        texts = run.snapshot.texts
+        changed = {key for key, text in self._seen.items() if texts.get(key) != text}
+        if changed and not run.is_complete and len(run.keys) <= len(self.keys):
+            self.losses += 1  # A changed value has led it to another key.
+        self.contested |= changed
+        self._seen = {key: text for key, text in run.keys.items() if key in texts}
+        self.keys = run.keys
+        self.prefixes |= run.prefixes
+
+    def _run(self, run: Run) -> None:
+        CURRENT.set(run)
+        arguments = self.arguments()
+        count = len(arguments) - len(self.keywords)
+        options = dict(zip(self.keywords, arguments[count:], strict=True))
+        self._result = self.function(*arguments[:count], **options)
+        if isinstance(self._result, CoroutineType | GeneratorType):
+            self._result.close()
+            raise TypeError(NOT_PLAIN)
+        if run.is_complete:
+            self.writes = run.writes(assumes_new=self._has_returned)
+            self._has_returned = True
+
+    @property
+    def keys_to_claim(self) -> set[str]:
+        """The keys that others should leave alone during its next attempt."""
+        is_late = self.losses * self.attempt_seconds >= SECONDS_TO_CLAIM
+        if not (self.contested and (is_late or self.losses >= LOSSES_TO_CLAIM)):
+            return set()
+        return self.contested if self.losses < LOSSES_TO_CLAIM_ALL else {*self.keys}
+
+    def finish(self, error: BaseException | None = None) -> None:
+        """End the call with *error*, or else with the outcome of its last run."""
+        if not self.is_done:
+            self.is_done = True
+            self._error = self._error if error is None else error
+            self.wake()
+
+    def give_up(self) -> None:
+        """End the call, unless it has ended, with an error that says how far it has got."""
+        if self.is_committing:
+            self.finish(UnknownOutcomeError("the commit was sent, and no answer came in time"))
+        elif self.silence:
+            self.finish(NotReachableError(f"nothing was written: {self.silence}"))
+        elif not self.is_done:
+            advice = (
+                "others keep writing the keys that it uses"
+                if self.losses
+                else "keep it short, read many keys with get_many, and pass it any random key"
+            )
+            said = f"the atomic function ran out of time after {self.runs} runs, and wrote nothing"
+            self.finish(RefusedError(f"{said}: {advice}"))
+
+    def result(self) -> Any:
+        """Return the result of the call, which has ended, or raise its exception."""
+        if self._error is not None:
+            raise self._error
+        return self._result

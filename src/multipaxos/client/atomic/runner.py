@@ -1,0 +1,231 @@
+"""Reads, runs and commits the calls of one store's atomic functions."""
+
+import inspect
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass, field
+from functools import partial, wraps
+from random import Random
+from typing import Any
+
+from multipaxos.client.atomic import requests
+from multipaxos.client.atomic.call import NOT_PLAIN, Call, copier_of
+from multipaxos.client.atomic.run import Run, Snapshot, Texts, current_run
+from multipaxos.client.calls import SECONDS_MIN, result_of
+from multipaxos.client.errors import (
+    ClientError,
+    CommandError,
+    NotReachableError,
+    RefusedError,
+    UnknownOutcomeError,
+)
+from multipaxos.machines.state_machine import Command
+from multipaxos.system.clock import boot_seconds
+from multipaxos.system.forking import tell_after_fork
+
+COMMIT_SHARE = 0.1
+"""The last part of a call's time is left for the answer to its commit."""
+PAUSE_ATTEMPTS, PAUSE_SECONDS_MAX = 8, 0.1
+"""
+After a lost race, a caller pauses for up to this many times as long as its attempt has taken. The
+winner goes on undisturbed meanwhile.
+"""
+OUTAGE_PAUSE_SECONDS = 0.05
+CLAIM_SECONDS_MIN = 0.1
+"""A claim lasts this long, plus twice the time of the last attempt."""
+READS_PER_CLAIM = 8
+"""How often an attempt that holds claims reads again, because a function needs another key."""
+
+
+@dataclass(slots=True)
+class Batch:
+    """The *calls* that share a commit, with all that they have *seen*, and their *writes*."""
+
+    calls: list[Call] = field(default_factory=list)
+    seen: Texts = field(default_factory=dict)
+    writes: Texts = field(default_factory=dict)
+
+
+class Runner(ABC):
+    """What the atomic functions of *store* share. A subclass decides who waits for whom."""
+
+    def __init__(self, store: Any) -> None:
+        self.store = store
+        self.after_fork()
+        tell_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Forget the parent's calls."""
+        self._rng = Random()
+        self._popular: list[str] = []
+        """The keys that the last batch of calls had in common. The next one reads them at once."""
+
+    def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return *function* as an atomic function."""
+        kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
+        if any(is_kind(function) for is_kind in kinds):
+            raise TypeError(NOT_PLAIN)
+
+        @wraps(function)
+        def atomic(*arguments: Any, **options: Any) -> Any:
+            if current_run(self.store) is not None:
+                return function(*arguments, **options)
+            return self._call(partial(self._begin, function, arguments, options))
+
+        return atomic
+
+    @abstractmethod
+    def _call(self, begin: Callable[[], Call]) -> Any:
+        """Make the call that *begin* returns; return its result, or a coroutine for it."""
+
+    @abstractmethod
+    async def _sleep(self, seconds: float) -> None:
+        """Wait for *seconds*."""
+
+    def _now(self) -> float:
+        return boot_seconds()
+
+    def _begin(
+        self, function: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]
+    ) -> Call:
+        """Begin a call with a run on no data, which shows what to read first."""
+        seconds = self.store.timeout_seconds
+        deadline = self._now() + seconds
+        call = Call(
+            function=function,
+            arguments=copier_of((*arguments, *options.values())),
+            keywords=tuple(options),
+            deadline=deadline,
+            commit_by=deadline - COMMIT_SHARE * seconds,
+        )
+        self._run_all([call], Snapshot())
+        return call
+
+    async def _attempt(self, calls: Sequence[Call]) -> None:
+        """Try once to finish *calls* together. Those that are not done need another attempt."""
+        if not (calls := self._still_open(calls)):
+            return
+        try:
+            await self._claim_and_attempt(calls)
+        except (RefusedError, CommandError) as error:
+            self._popular = []
+            if len(calls) == 1:
+                calls[0].finish(error)
+            else:
+                # Nothing was written, possibly because of one call's keys or values.
+                await self._attempt(calls[: len(calls) // 2])
+                await self._attempt(calls[len(calls) // 2 :])
+        except (NotReachableError, UnknownOutcomeError) as error:
+            # Any call whose writes may have been made has ended in _commit.
+            for call in calls:
+                call.silence = str(error)
+            await self._sleep(OUTAGE_PAUSE_SECONDS)
+        except Exception as error:  # noqa: BLE001 - the callers get it
+            for call in calls:
+                call.finish(copy(error))
+
+    async def _claim_and_attempt(self, calls: Sequence[Call]) -> None:
+        send = partial(self._send, max(call.deadline for call in calls))
+        claims = await self._claim(calls, send)
+        if claims is not None:
+            began, is_committed = self._now(), False
+            batch = await self._prepare(calls, send, READS_PER_CLAIM if claims else 1)
+            # A call may have run out of time during the runs, and later ones may rest on it.
+            if batch.calls and self._still_open(batch.calls) == batch.calls:
+                is_committed = await self._commit(batch, claims, send)
+            for call in calls:
+                call.attempt_seconds = self._now() - began
+            if claims and not is_committed:
+                with suppress(ClientError):
+                    await send(("DEL", *sorted(claims)))
+            if is_committed or not batch.calls:
+                return
+        seconds = max(call.attempt_seconds for call in calls)
+        # Whoever claims next has waited long enough.
+        seconds *= 1 if any(call.keys_to_claim for call in calls) else PAUSE_ATTEMPTS
+        await self._sleep(self._rng.uniform(0, min(seconds, PAUSE_SECONDS_MAX)))
+
+    async def _claim(self, calls: Sequence[Call], send: requests.Send) -> set[str] | None:
+        """Take and return the claims that *calls* need; None if another caller has one of them."""
+        names = {requests.claim_on(key) for call in calls for key in call.keys_to_claim}
+        if not names:
+            return names
+        seconds = CLAIM_SECONDS_MIN + 2 * max(call.attempt_seconds for call in calls)
+        request = requests.claim(sorted(names), min(seconds, self.store.timeout_seconds / 2))
+        try:
+            return None if await send(request) is None else names
+        except (RefusedError, CommandError):
+            return set()  # The store is full, or the user may only read one of the keys.
+
+    async def _prepare(self, calls: Sequence[Call], send: requests.Send, reads_max: int) -> Batch:
+        """Read what *calls* have needed so far, and run them on it."""
+        batch = Batch()
+        for _ in range(reads_max):
+            keys = {key: None for call in calls for key in call.keys}
+            keys |= dict.fromkeys(self._popular if len(calls) > 1 else ())
+            # No commit checks a listing, so only a call that is alone gets one.
+            prefixes = sorted(calls[0].prefixes) if len(calls) == 1 else ()
+            snapshot = await requests.read(send, keys, tuple(prefixes))
+            for call in calls:
+                call.silence = ""
+            batch = self._run_all(self._still_open(calls), snapshot)
+            if all(call.is_done or call in batch.calls for call in calls if call.keys_to_claim):
+                break
+        if len(calls) > 1:
+            self._popular = [key for key in calls[0].keys if key in calls[-1].keys]
+        return batch
+
+    def _run_all(self, calls: Sequence[Call], snapshot: Snapshot) -> Batch:
+        """Run *calls* one after the other, and finish those that need no commit."""
+        batch = Batch()
+        # Known writers go last, so that readers need not wait for their commit.
+        for call in sorted(calls, key=lambda call: bool(call.writes)):
+            run = Run(self.store, snapshot, batch.writes)
+            call.run(run)
+            if call.is_done or not run.is_complete:
+                continue
+            seen = {key: text for key, text in run.keys.items() if key not in batch.writes}
+            if call.writes or len(seen) < len(run.keys):
+                batch.calls.append(call)
+                batch.seen |= seen
+                batch.writes |= call.writes
+            else:
+                call.finish()
+        return batch
+
+    async def _commit(self, batch: Batch, claims: set[str], send: requests.Send) -> bool:
+        """Make the writes of *batch* and finish its calls; return False if it has lost a race."""
+        writers = [call for call in batch.calls if call.writes]
+        for call in writers:
+            call.is_committing = True
+        try:
+            results = await send(requests.commit(batch.seen, batch.writes, claims))
+        except UnknownOutcomeError as error:
+            for call in writers:
+                call.finish(copy(error))
+            raise
+        except ClientError:
+            for call in writers:
+                call.is_committing = False
+            raise
+        for call in batch.calls:
+            call.is_committing = False
+            if results is None:
+                call.losses += 1
+            else:
+                call.finish()
+        return results is not None
+
+    async def _send(self, deadline: float, command: Command) -> Any:
+        seconds = max(deadline - self._now(), SECONDS_MIN)
+        return result_of(await self.store._execute(command, seconds))  # noqa: SLF001 - part of it
+
+    def _still_open(self, calls: Sequence[Call]) -> list[Call]:
+        """End those *calls* whose time is up, and return the ones that have not ended."""
+        now = self._now()
+        for call in calls:
+            if now >= call.commit_by:
+                call.give_up()
+        return [call for call in calls if not call.is_done]

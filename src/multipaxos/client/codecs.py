@@ -1,0 +1,171 @@
+"""Converts the values of a ``ReplicatedDict`` to JSON and back, and notices what would be lost."""
+
+import json
+import sys
+import warnings
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import msgspec
+from typing_extensions import override
+
+_JUNK: Any = [{"": [None]}]
+"""A JSON value that no field is likely to hold."""
+
+
+def from_json(key: str, text: str) -> Any:
+    """Parse the JSON *text* that is stored at *key*. Raises a ValueError that names the key."""
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"the key {key!r} does not hold JSON: {error}") from None
+
+
+class Codec:
+    """The codec of a dict without a type. Each *key* below is only for error messages."""
+
+    type: object = None
+
+    def decode(self, key: str, text: str) -> Any:
+        """Return the value that is stored as *text*. Raises ValueError."""
+        return from_json(key, text)
+
+    def dump(self, value: Any) -> str:
+        """Return *value* as JSON, without any check."""
+        return json.dumps(value)
+
+    def encode(self, key: str, value: Any) -> str:  # noqa: ARG002 - for the subclass
+        """Return *value* as JSON. Raises or warns if it would be read back as something else."""
+        text = json.dumps(value, allow_nan=False)
+        parts = [value]
+        while parts:
+            match part := parts.pop():
+                case dict():
+                    for name in part:
+                        if not isinstance(name, str):
+                            raise TypeError(
+                                f"JSON has only texts as keys: write {name!r} as a text"
+                            )
+                    parts += part.values()
+                case list():
+                    parts += part
+                case tuple():
+                    warnings.warn("JSON has no tuples: this one comes back as a list", stacklevel=3)
+                    parts += part
+        return text
+
+    def check_fields(self, key: str, text: str) -> None:
+        """Raise ValueError if the stored *text* has a field that :meth:`decode` ignores."""
+
+
+class TypedCodec(Codec):
+    """The codec for a type that msgspec knows. It may be, or contain, a pydantic model."""
+
+    def __init__(self, kind: object) -> None:
+        """Raise TypeError if msgspec refuses the type *kind*."""
+        self.type = kind
+        self._load: Callable[[str], Any]
+        try:
+            self._load = msgspec.json.Decoder(kind, dec_hook=_model_from_plain).decode
+        except TypeError as error:
+            if "custom type" not in str(error) or "pydantic" not in sys.modules:
+                raise
+            # Only pydantic can tell the models of a union apart.
+            self._load = sys.modules["pydantic"].TypeAdapter(kind).validate_json
+
+    @override
+    def decode(self, key: str, text: str) -> Any:
+        try:
+            return self._load(text)
+        except (ValueError, RecursionError, msgspec.DecodeError) as error:
+            raise ValueError(f"the value of {key!r} does not fit {self._name}: {error}") from None
+
+    @override
+    def dump(self, value: Any) -> str:
+        return _encode(value).decode()
+
+    @override
+    def encode(self, key: str, value: Any) -> str:
+        text = self.dump(value)
+        read_back = self.decode(key, text)
+        # The second comparison fails for a class whose instances are never equal.
+        if read_back != value and read_back == self._load(text):
+            warnings.warn(f"this {self._name} comes back from JSON as another value", stacklevel=3)
+        return text
+
+    @override
+    def check_fields(self, key: str, text: str) -> None:
+        kept = self._rewritten(text)
+        if kept is None or kept == text:
+            return
+        stored = json.loads(text)
+        for path, parent, name in _dropped(stored, json.loads(kept), "$"):
+            # A known field can vanish too, if it has its default or is read under an alias. Only an
+            # unknown field may hold anything at all.
+            original, parent[name] = parent[name], _JUNK
+            probed = self._rewritten(json.dumps(stored))
+            parent[name] = original
+            if probed is not None and self.dump(_JUNK) not in probed:
+                raise ValueError(
+                    f"writing the value of {key!r} would drop `{path}`, which {self._name} lacks "
+                    "here: deploy the code that has this field. To drop it on purpose, delete the "
+                    "key, and then assign a new object"
+                )
+
+    @property
+    def _name(self) -> str:
+        return self.type.__name__ if isinstance(self.type, type) else str(self.type)
+
+    def _rewritten(self, text: str) -> str | None:
+        """Return *text* as it would be written back; None if it does not fit the type."""
+        try:
+            return self.dump(self.decode("", text))
+        except ValueError:
+            return None
+
+
+def _dropped(stored: Any, kept: Any, path: str) -> Iterator[tuple[str, Any, str | int]]:
+    """Yield the path, parent and name of each part of the JSON value *stored* that *kept* lacks."""
+    if isinstance(stored, dict) and isinstance(kept, dict):
+        for name, part in stored.items():
+            if name in kept:
+                yield from _dropped(part, kept[name], f"{path}.{name}")
+            else:
+                yield f"{path}.{name}", stored, name
+    elif isinstance(stored, list) and isinstance(kept, list):
+        for index, part in enumerate(stored):
+            if index < len(kept):
+                yield from _dropped(part, kept[index], f"{path}[{index}]")
+            else:
+                yield f"{path}[{index}]", stored, index
+
+
+def is_data(value: object) -> bool:
+    """Tell whether *value* could be stored in a typed dict, unlike a connection or a lock."""
+    try:
+        _encode(value)
+    except (TypeError, ValueError, RecursionError, msgspec.EncodeError):
+        return False
+    return True
+
+
+def _require_model(kind: type) -> None:
+    # A program that has a model has imported pydantic, so we need not depend on it.
+    pydantic = sys.modules.get("pydantic")
+    if pydantic is None or not issubclass(kind, pydantic.BaseModel):
+        raise TypeError(f"{kind.__name__} cannot be stored: use a dataclass or a pydantic model")
+
+
+def _model_from_plain(kind: Any, plain: object) -> object:
+    if kind is object:
+        return plain
+    _require_model(kind)
+    return kind.model_validate_json(_encode(plain))
+
+
+def _model_to_json(model: Any) -> msgspec.Raw:
+    _require_model(type(model))
+    return msgspec.Raw(model.model_dump_json(by_alias=True, round_trip=True))
+
+
+_encode = msgspec.json.Encoder(enc_hook=_model_to_json).encode

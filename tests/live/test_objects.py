@@ -1,0 +1,248 @@
+"""Typed dicts and atomic functions on real servers, and the manual's page about them."""
+
+import asyncio
+import inspect
+import shlex
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, ExitStack
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import Any
+
+import pytest
+from tests.docs.commands import TypedCommand, environment, steps_of
+from tests.docs.documents import blocks_in, files_at
+from tests.live.cluster import WAIT_SECONDS_MAX
+
+from multipaxos import (
+    BlockingReplicatedValue,
+    CommandError,
+    Config,
+    ReplicatedDict,
+    ReplicatedValue,
+    connect,
+    connect_async,
+)
+from multipaxos.instruments.cli.processes import (
+    free_ports,
+    loopback_servers,
+    wait_until,
+    write_config,
+)
+from multipaxos.testing import ALONE
+
+pytestmark = pytest.mark.live
+
+SESSIONS = [block for block in blocks_in("docs/objects.md") if block.kind == "console hall"]
+
+TELLER = """
+import asyncio, os, random, sys, uuid
+from multipaxos import ClientError, ReplicatedDict, ReplicatedValue, UnknownOutcomeError
+
+store = ReplicatedValue(os.environ["SERVER"], "cluster.toml", directory="state", master=True)
+accounts = ReplicatedDict(store, "accounts/", type=int)
+receipts = ReplicatedDict(store, "receipts/", type=int)
+
+@store.atomic
+def transfer(receipt, payer, payee):
+    if sum(filter(None, accounts.get_many(*"abcd"))):
+        print("torn", receipt, flush=True)
+    accounts[payer] = accounts.get(payer, 0) - 1
+    accounts[payee] = accounts.get(payee, 0) + 1
+    receipts[receipt] = receipts.get(receipt, 0) + 1
+
+async def keep_transferring():
+    while True:
+        try:
+            await transfer(receipt := uuid.uuid4().hex, *random.sample("abcd", 2))
+            print("made", receipt, flush=True)
+        except UnknownOutcomeError:
+            pass
+        except ClientError:
+            print("failed", receipt, flush=True)
+
+async def main():
+    async with store:
+        await asyncio.gather(*(keep_transferring() for _ in range(8)))
+
+asyncio.run(main())
+"""
+
+TYPED = """
+from multipaxos import AsyncValue, ReplicatedDict, Value
+
+async def use(store: Value, other: AsyncValue) -> None:
+    counts = ReplicatedDict(store, type=list[int])
+    plain: ReplicatedDict = ReplicatedDict(store)
+    ReplicatedDict(store)["a"] = plain["a"] = counts["a"] = [1]
+    counts["a"] = ["one"]  # type: ignore[list-item]
+    counts.pop("a").upper()  # type: ignore[attr-defined]
+
+    def first(key: str) -> int:
+        return counts[key][0]
+
+    store.atomic(first)(1)  # type: ignore[arg-type]
+    store.atomic(first)("a").upper()  # type: ignore[attr-defined]
+    (await other.atomic(first)("a")).upper()  # type: ignore[attr-defined]
+"""
+
+
+class Programs:
+    """Three programs in *directory* that each embed a server, and print into a file."""
+
+    def __init__(self, directory: Path, stack: ExitStack) -> None:
+        self.directory, self._stack = directory, stack
+        self.running: dict[str, subprocess.Popen[bytes]] = {}
+        self.config = directory / "cluster.toml"
+        write_config(self.config, Config(cluster="main", servers=loopback_servers("ABC")))
+
+    def start(self, uid: str, *arguments: str) -> None:
+        """Run Python with *arguments* as server *uid*."""
+        variables = environment(self.directory) | {"SERVER": uid, "CONFIG": str(self.config)}
+        with (self.directory / uid).open("a") as file:
+            self.running[uid] = process = subprocess.Popen(
+                [sys.executable, *arguments],
+                cwd=self.directory,
+                env=variables,
+                stdout=file,
+                stderr=file,
+            )
+        self._stack.enter_context(process)
+        self._stack.callback(process.kill)
+
+    def kill(self, uid: str) -> None:
+        """End *uid* with kill -9."""
+        self.running[uid].kill()
+        self.running.pop(uid).wait()
+
+    def printed(self, uid: str) -> str:
+        """Return all that *uid* has printed."""
+        return (self.directory / uid).read_text()
+
+    def wait_for(self, text: str, uids: str, count: int = 1) -> str:
+        """Return the first of *uids* that has printed *text* so often."""
+        found = wait_until(
+            lambda: [uid for uid in uids if self.printed(uid).count(text) >= count],
+            seconds=WAIT_SECONDS_MAX,
+        )
+        assert found, [self.printed(uid)[-2000:] for uid in uids]
+        return found[0]
+
+
+@pytest.fixture
+def programs(tmp_path: Path) -> Iterator[Programs]:
+    """Save the files of the manual's page, and end all programs afterwards."""
+    for name, text in files_at(SESSIONS[0]).items():
+        (tmp_path / name).write_text(text)
+    with ExitStack() as stack:
+        yield Programs(tmp_path, stack)
+
+
+def post(step: TypedCommand, port: int) -> None:
+    """Do what the curl command of *step* does, at *port*, and compare the answer."""
+    _, url, _, body = shlex.split(step.command)
+    connection = HTTPConnection("127.0.0.1", port, timeout=WAIT_SECONDS_MAX)
+    connection.request("POST", url[url.index("/") :], body, {"Content-Type": "application/json"})
+    answer = connection.getresponse().read().decode()
+    connection.close()
+    assert [answer] == [*step.output]
+
+
+def test_the_manuals_service_outlives_the_process_that_has_its_job(programs: Programs) -> None:
+    """The bookings stay, and another process takes over the reports."""
+    ports = dict(zip("ABC", free_ports(3, socket.SOCK_STREAM), strict=True))
+    *starts, first = steps_of(SESSIONS[0])
+    for step in starts:
+        variable, *words, _ = step.command.split()
+        programs.start(variable[-1], "-m", *words, str(ports[variable[-1]]))
+    for uid in ports:
+        programs.wait_for("Uvicorn running", uid)
+    programs.wait_for("report: 0", "ABC")
+    post(first, ports["A"])
+
+    programs.kill(programs.wait_for("report: 1", "ABC"))
+
+    heir = programs.wait_for("report: 1", "".join(programs.running))
+    for step in steps_of(SESSIONS[1]):
+        post(step, ports[heir])
+
+
+def test_the_manuals_test_passes(programs: Programs) -> None:
+    """It needs no configuration."""
+    programs.start("A", "-m", "pytest", "test_hall.py")
+
+    assert programs.running["A"].wait() == 0, programs.printed("A")
+
+
+def test_mypy_checks_values_arguments_and_results(programs: Programs) -> None:
+    """In strict mode, each of the program's ignored errors must really occur."""
+    programs.start("A", "-m", "mypy", "--strict", "-c", TYPED)
+
+    assert programs.running["A"].wait() == 0, programs.printed("A")
+
+
+def test_transfers_stay_whole_while_each_process_is_killed(programs: Programs) -> None:
+    """Each acknowledged one is made once, no failed one is made, and no run sees half of one."""
+
+    def let_work() -> None:
+        for uid in programs.running:
+            programs.wait_for("made", uid, programs.printed(uid).count("made") + 30)
+
+    for uid in "ABC":
+        programs.start(uid, "-c", TELLER)
+    for uid in "ABC":
+        let_work()
+        programs.kill(uid)
+        let_work()
+        programs.start(uid, "-c", TELLER)
+    let_work()
+
+    told = [line.split() for uid in "ABC" for line in programs.printed(uid).split("\n")[:-1]]
+    with connect(programs.config, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        receipts = ReplicatedDict(store, "receipts/").copy()
+    assert {*receipts.values()} == {1}
+    for word, receipt in (words for words in told if len(words) == 2):
+        assert word == ("made" if receipt in receipts else "failed")
+
+
+@pytest.mark.parametrize("kind", [connect, connect_async, ReplicatedValue, BlockingReplicatedValue])
+def test_each_kind_of_store_has_atomic_functions(tmp_path: Path, kind: Any) -> None:
+    """They meet odd keys, long values, another database, a collection and the quota."""
+    config = Config(cluster="main", servers=loopback_servers("A"), settings=ALONE)
+    patient: dict[str, Any] = {"timeout_seconds": WAIT_SECONDS_MAX}
+
+    async def done(result: Any) -> Any:
+        return await result if inspect.isawaitable(result) else result
+
+    async def main(stack: AsyncExitStack) -> None:
+        embedded = kind if kind is ReplicatedValue else BlockingReplicatedValue
+        store = server = embedded("A", config, directory=tmp_path, master=True, **patient)
+        await done(server.start())
+        stack.push_async_callback(lambda: done(server.stop()))
+        await done(server.wait_until_ready())
+        if kind is not embedded:
+            store = await done(kind(config, database=3, **patient))
+            stack.push_async_callback(lambda: done(store.close()))
+        logs, other = (ReplicatedDict(store, prefix, type=list[str]) for prefix in ("[a]/", "b/"))
+        add = store.atomic(lambda key, text: logs.setdefault(key, []).append(text))
+        texts = {"": "é" * 70_000, "\0\udcff": "\U0010fe80\0" * 300, "AT": "NOW"}
+
+        for key, text in 2 * [*texts.items()]:
+            await done(add(key, text))
+        await done(store.call("RPUSH", "[a]/list", "x"))
+        await done(store.set_rule("quota_mib", 1))
+
+        for key, text, said in (("list", "", "WRONGTYPE"), ("big", "x" * 2**20, "quota")):
+            with pytest.raises(CommandError, match=said):
+                await done(add(key, text))
+        found = await done(store.atomic(lambda: logs.copy() | other.copy())())
+        assert found == {key: [text, text] for key, text in texts.items()}
+
+    async def tidily() -> None:
+        async with AsyncExitStack() as stack:
+            await main(stack)
+
+    asyncio.run(tidily())
