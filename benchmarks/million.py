@@ -2,16 +2,20 @@
 What a million keys cost in time and memory: ``python benchmarks/million.py``.
 
 One client loads them into three servers. Then a follower is killed and started again, first with
-its disk and then without.
+its disk and then without. With ``--own``, the servers run a state machine such as users write.
 """
 
 import json
+import os
 import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import ClassVar
 
 import click
+from immutables import Map
+from typing_extensions import override
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
@@ -24,16 +28,39 @@ from multipaxos.instruments.bench.admin_client import AdminClient, find_holder
 from multipaxos.instruments.bench.machine import usage_of
 from multipaxos.instruments.bench.plan import Endpoint
 from multipaxos.instruments.cli.processes import LocalCluster, loopback_servers, wait_until
+from multipaxos.machines.state_machine import Command, CommandForm, Result, State, StateMachine
 
 OPTIONS = ("--elect-master", "--quiet")
 VALUE = b"x" * 100
 KEYS_PER_COMMAND = 1000
+SINGLE_WRITES = 500
+
+
+class Own(StateMachine):
+    """A user's keyed machine, with only the command that is measured."""
+
+    kind = "own"
+    is_keyed = True
+    forms: ClassVar = {
+        "MSET": CommandForm(
+            usage="MSET key value ...", arguments_max=None, first_key=0, last_key=-1, key_step=2
+        )
+    }
+
+    @override
+    def initial(self) -> State:
+        return Map()
+
+    @override
+    def apply(self, state: State, command: Command) -> tuple[State, Result]:
+        return state.update(zip(command[1::2], command[2::2], strict=True)), True
 
 
 class Cluster(LocalCluster):
     """Three servers, which may take long to start."""
 
     wait_seconds_max = 300.0
+    server_options: tuple[str, ...] = OPTIONS
 
     def master(self) -> Endpoint:
         """Wait for a master, and return its client address."""
@@ -52,6 +79,14 @@ class Cluster(LocalCluster):
                 client.ask(b"MSET", *(word for n in numbers for word in (b"key:%09d" % n, VALUE)))
             return time.monotonic() - began
 
+    def write_seconds(self) -> float:
+        """Return how long a write of one key takes."""
+        with AdminClient(self.master()) as client:
+            began = time.monotonic()
+            for number in range(SINGLE_WRITES):
+                client.ask(b"MSET", b"key:%09d" % (number % 100), b"%d" % number)
+            return (time.monotonic() - began) / SINGLE_WRITES
+
     def memory_bytes(self) -> int:
         """Return the resident memory of the largest server."""
         usages = (usage_of(process.pid) for process in self.processes.values())
@@ -66,7 +101,7 @@ class Cluster(LocalCluster):
             for file in self.config_path.with_name("state").glob(f"{uid}.*"):
                 file.unlink()
         newest, began = _link_at(master), time.monotonic()
-        self.launch([uid], OPTIONS)
+        self.launch([uid], self.server_options)
         endpoint = self.endpoints[uid]
         if not wait_until(lambda: _link_at(endpoint) >= newest, seconds=self.wait_seconds_max):
             raise RivalError(f"Server {uid} did not catch up.")
@@ -80,23 +115,29 @@ def _link_at(endpoint: Endpoint) -> int:
 
 def rows(cluster: Cluster, count: int) -> Iterator[tuple[str, str]]:
     """Take each step with *count* keys, and yield its row of the table."""
+    among_few = cluster.write_seconds()
     yield "loading them", f"{cluster.load(count):.0f} s"
     yield "memory of the largest server after that", f"{cluster.memory_bytes() / 1e6:,.0f} MB"
+    yield "a write, relative to one among 100 keys", f"{cluster.write_seconds() / among_few:.2f}"
     yield "restart of a follower", f"{cluster.restart_follower(loses_disk=False):.1f} s"
     yield "the same after losing its disk", f"{cluster.restart_follower(loses_disk=True):.1f} s"
 
 
 @click.command(help=__doc__)
 @click.option("--keys", default=1_000_000, type=click.IntRange(min=1), show_default=True)
+@click.option("--own", is_flag=True, help="Use a state machine of one's own.")
 @report.table_option
-def main(keys: int, *, rewrites: bool) -> None:
+def main(keys: int, *, own: bool, rewrites: bool) -> None:
     """Measure once."""
     config = Config(cluster="million", servers=loopback_servers("ABC"))
     with scratch_directory() as directory, Cluster(directory, config) as cluster:
-        cluster.launch(config.servers, OPTIONS)
+        if own:
+            os.environ["PYTHONPATH"] = str(Path(__file__).parents[1])
+            cluster.server_options += ("--state-machine", "benchmarks.million:Own")
+        cluster.launch(config.servers, cluster.server_options)
         table = report.table((f"{keys:,} keys", "result"), rows(cluster, keys))
     machine = report.measured_on({Ours.name: Ours.version()})
-    report.publish("size", [table, machine], rewrites=rewrites)
+    report.publish("own" if own else "size", [table, machine], rewrites=rewrites)
 
 
 if __name__ == "__main__":

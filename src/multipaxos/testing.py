@@ -8,11 +8,12 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import ExitStack, contextmanager, suppress
 from tempfile import mkdtemp
-from typing import Any
+from typing import Any, Unpack
 
 from multipaxos import BlockingReplicatedValue, NotStartedError, Value, connect
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.config import built_in_config
+from multipaxos.embedding.replicated_value import Options
 
 __all__ = ["temporary_store"]
 
@@ -25,7 +26,7 @@ START_SECONDS_MAX = 8.0
 
 
 @contextmanager
-def temporary_store(**options: Any) -> Iterator[Value]:
+def temporary_store(**options: Unpack[Options]) -> Iterator[Value]:
     """
     Start an empty cluster of one server on free loopback ports, and yield a client of it.
 

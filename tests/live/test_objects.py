@@ -72,7 +72,9 @@ asyncio.run(main())
 """
 
 TYPED = """
-from multipaxos import AsyncValue, ReplicatedDict, Value
+from multipaxos import AsyncValue, BlockingReplicatedValue, ReplicatedDict, Value
+
+BlockingReplicatedValue("A", mastre=True)  # type: ignore[call-arg]
 
 async def use(store: Value, other: AsyncValue) -> None:
     counts = ReplicatedDict(store, type=list[int])

@@ -4,13 +4,14 @@ from random import Random
 
 import pytest
 from immutables import Map
+from immutables.map import Map as PureMap
 
+from multipaxos.machines.changed_keys import changed_keys
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.keyspace.quota import sized_state_of
 from multipaxos.machines.workspace import Workspace
-from multipaxos.runtime.scripting.changed_keys import changed_keys
 
 
 @pytest.mark.parametrize("size", [0, 1, 16, 17, 500, 5000])
@@ -24,6 +25,11 @@ def test_exactly_the_changed_keys_are_found(size: int) -> None:
         new = new.delete(key) if is_deleted else new.set(key, (rng.choice(names), 7))
 
         assert changed_keys(old, new) == {name for name in names if old.get(name) != new.get(name)}
+
+
+def test_the_keys_are_found_without_the_compiled_library() -> None:
+    """All keys are then compared."""
+    assert changed_keys(PureMap(a="x", b="x"), PureMap(b="x", c="x")) == {"a", "c"}
 
 
 @pytest.mark.parametrize("database", [0, 3])

@@ -24,7 +24,7 @@ from multipaxos.instruments.simulation.disks.disk import SimulatedDisk
 from multipaxos.loop.timers import BootTimeClock
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.runtime import building
-from multipaxos.runtime.codec.notices import Subscribers
+from multipaxos.runtime.codec.notices import KnownCommands, Subscribers
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.server import Server
@@ -294,6 +294,6 @@ class Cluster:
         if (server := self.servers.get(envelope.receiver)) is None:
             return
         server._greeted(envelope)  # noqa: SLF001
-        if not isinstance(envelope.message, Subscribers):
+        if not isinstance(envelope.message, KnownCommands | Subscribers):
             server.last_heard[envelope.sender] = self.reactor.seconds()
             server.driver.receive(envelope)

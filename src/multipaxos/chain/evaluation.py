@@ -21,7 +21,15 @@ from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
 from typing_extensions import override
 
 from multipaxos.chain.ledger import Effect, apply_link, outcome_so_far
-from multipaxos.chain.links import Link, RequestID, Snapshot, Update, Updates, updates_in
+from multipaxos.chain.links import (
+    Link,
+    RequestID,
+    Snapshot,
+    Update,
+    Updates,
+    keep_charter,
+    updates_in,
+)
 from multipaxos.chain.proxy_sessions import (
     NO_SESSIONS,
     OF_PROXY,
@@ -29,6 +37,7 @@ from multipaxos.chain.proxy_sessions import (
     size_of,
 )
 from multipaxos.chain.request_queue import RequestQueue
+from multipaxos.chain.switches import with_tried_switch
 from multipaxos.chain.watches import IsUnwritten, WriteHistory, with_verdicts
 from multipaxos.machines.execution import Application
 from multipaxos.machines.pieces import Measured
@@ -136,7 +145,11 @@ class Evaluation(RequestQueue):
 
     def evaluated(self, link: Link | None, after: Sequence[Link] = ()) -> Link | None:
         """Return *link* as it is proposed *after* those in flight; None if nothing is left."""
-        if not (isinstance(link, Updates) and needs_evaluation(link.updates)):
+        if not isinstance(link, Updates):
+            return link
+        may_convert = not (self.machine.is_built_in or keep_charter(link.updates))
+        may_convert = may_convert and self.machine.version < self.newest_machine.version
+        if not (may_convert or needs_evaluation(link.updates)):
             return link
         effects = self._effects_at_once(after)
         if effects is None:
@@ -145,6 +158,9 @@ class Evaluation(RequestQueue):
             effects[-1].snapshot if effects else self.snapshot,
             self.instance + len(after),
         )
+        if may_convert:
+            tried = with_tried_switch(link.updates, before, self.newest_machine)
+            return replace(link, updates=tuple(tried))
         is_unwritten = partial(self.is_unwritten, effects)
         known = list[Any]()
         if self.evaluator is not None and any(is_evaluated(one.command) for one in link.updates):

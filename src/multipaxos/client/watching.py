@@ -37,7 +37,7 @@ from multipaxos.client.wire import (
     text_or_none,
 )
 from multipaxos.configuration.limits import END_OF_LINK
-from multipaxos.machines.state_machine import Failure
+from multipaxos.machines.state_machine import NEEDS_BUILT_IN, Failure
 
 SUBSCRIBE_SECONDS_MAX = 2.0
 """The time that a server gets to start a watch, before the client tries the next server."""
@@ -144,8 +144,8 @@ async def newest_link(
         outcome = await execute(command)
         try:
             return chosen_in(outcome).link
-        except CommandError:
-            if key is not None:
+        except CommandError as error:
+            if key is not None and NEEDS_BUILT_IN not in str(error):
                 raise
     # No read has worked, which is possible with a user's own state machine. So use the link that
     # the servers are working on: every change that is requested from now on will be in that link or

@@ -4,7 +4,8 @@ import asyncio
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError
-from typing import Any, Self, TypeVar
+from pathlib import Path
+from typing import Any, Self, TypeVar, Unpack
 
 from typing_extensions import override
 
@@ -15,9 +16,10 @@ from multipaxos.client.member_list import MemberList
 from multipaxos.client.methods import BlockingMethods
 from multipaxos.client.reconfiguration import Reconfiguration
 from multipaxos.client.value import BaseWatch
+from multipaxos.configuration.config import Config
 from multipaxos.embedding.event_loop import NotRunningError, close_reactors
 from multipaxos.embedding.local_watch import LocalWatch
-from multipaxos.embedding.replicated_value import ReplicatedValue
+from multipaxos.embedding.replicated_value import Options, ReplicatedValue
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
@@ -39,7 +41,9 @@ class BlockingReplicatedValue(BlockingMethods):
     'hello'
     """
 
-    def __init__(self, uid: str, config: Any = None, **options: Any) -> None:
+    def __init__(
+        self, uid: str, config: Config | Path | str | None = None, **options: Unpack[Options]
+    ) -> None:
         """Check the arguments; nothing runs before :meth:`start`. Raises ConfigError."""
         self._value = ReplicatedValue(uid, config, **options)
         self._thread: _LoopThread | None = None
@@ -101,6 +105,10 @@ class BlockingReplicatedValue(BlockingMethods):
     def stale_get(self, *key: Text) -> StaleValue:
         """Read the local value without asking the peers; it may be out of date."""
         return self._run(lambda: self._value.stale_get(*key))
+
+    def status(self) -> dict[str, Any]:
+        """Return the status of this server, as ``multipaxos status`` shows it."""
+        return self._run(self._value.status)
 
     def watch(
         self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None

@@ -1,5 +1,6 @@
 """An embedded server as an object: a replicated value inside the program."""
 
+import json
 import logging
 import os
 import sys
@@ -9,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from random import SystemRandom
-from typing import Any, Self
+from typing import Any, Self, TypedDict
 
 from typing_extensions import override
 
@@ -60,6 +61,23 @@ CHILDREN_SECONDS_MAX = 5.0
 """How long a stop waits for forked processes to let go of the server's sockets."""
 CHILDREN_LOOKS = 100
 """How many times a stop checks on the forked processes while it waits for them."""
+
+
+class Options(TypedDict, total=False):
+    """The keyword arguments of :class:`ReplicatedValue`, for those who pass them on."""
+
+    state: str | type[StateMachine]
+    storage: str | None
+    master: bool
+    extra: Sequence[str]
+    without: Sequence[str]
+    directory: Path | str | None
+    trace: Path | str | None
+    timeout_seconds: float
+    on_change: Callable[[Change], None] | None
+    on_halt: Callable[[str], None] | None
+    restarts: bool
+    reactor: Any
 
 
 class ReplicatedValue(AsyncMethods):
@@ -354,6 +372,11 @@ class ReplicatedValue(AsyncMethods):
         if not isinstance(value, str | bytes | None):
             raise CommandError("the value is not a text: read it with execute")
         return StaleValue(value=value, link=read.link, server=self.options.uid)
+
+    async def status(self) -> dict[str, Any]:
+        """Return the status of this server, as ``multipaxos status`` shows it."""
+        server, _ = self._running()
+        return dict(json.loads(server.status()))
 
     def watch(
         self, key: Text | None = None, *, prefix: Text | None = None, from_link: int | None = None

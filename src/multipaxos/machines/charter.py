@@ -190,6 +190,11 @@ def version_command(charter: Charter, version: int) -> Command:
     return (MULTIPAXOS, "RULES", "SET", str(charter.since), "machine_version", str(version))
 
 
+def unconverted_command(error: str) -> Command:
+    """Return what replaces a switch whose conversion raises *error*. It fails in every release."""
+    return (MULTIPAXOS, "UNCONVERTED", error)
+
+
 def first_quota_command(charter: Charter) -> Command:
     """
     Return the command that sets the default quota (data size limit) in a cluster without a quota.
@@ -286,6 +291,11 @@ def _amended_settings(charter: Charter, command: Command) -> Charter:
             if rules.machine_version < charter.rules.machine_version:
                 raise ValueError("a chain never goes back to an earlier version of its machine")
             return replace(charter, rules=rules)
+        case (_, "UNCONVERTED", error):
+            raise ValueError(
+                f"the version stays, because upgraded() fails on the present state with {error}: "
+                "mend that method or the data, and switch again"
+            )
         case (_, "USERS", since, number, changed_at, digest, *replaced, text):
             _check_since(charter, since)
             users = UsersFile(

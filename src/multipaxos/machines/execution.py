@@ -45,6 +45,7 @@ from multipaxos.machines.keyspace.quota import (
     MIB,
     SizedState,
     over_quota,
+    resized,
     sized_state_of,
 )
 from multipaxos.machines.keyspace.revocation import survivors
@@ -147,6 +148,7 @@ commands that took effect, and the keys that were written.
 _UNCHANGED = (
     "kind",
     "forms",
+    "examples",
     "is_keyed",
     "version",
     "is_built_in",
@@ -553,7 +555,8 @@ def _applied(
     # of a built-in machine. Later versions need no check here: they validate a command as it runs.
     if keyed is None or (keyed.version < FOURTH_VERSION and machine.refusal(command)):
         after, result = apply_safely(machine.at(time), state, command)
-        return before if after is state else sized_state_of(after), result, None
+        named = machine.keys_of_all([command]) if machine.is_keyed else None
+        return before if after is state else resized(before, after, named), result, None
     if ran is not None:
         return sized_state_after(keyed, before, ran), result_in(command), ran
     if command[0] not in NAMES:

@@ -12,11 +12,13 @@ from functools import lru_cache
 from itertools import filterfalse
 from math import isfinite
 from traceback import format_exception
+from types import NoneType
 from typing import Any, TypeVar
 
 from immutables import Map
 from typing_extensions import override
 
+from multipaxos.machines.changed_keys import unshared
 from multipaxos.machines.json_values import is_same
 from multipaxos.machines.state_machine import (
     RESULT_DEPTH_MAX,
@@ -34,10 +36,12 @@ STATE_DEPTH_MAX = 64
 """The maximum nesting of tuples and Maps in a state."""
 TRACEBACKS_REMEMBERED = 100
 """How many recent tracebacks are remembered, so that the same one is not reported twice."""
+CHANGING_READ = "has reads=True, but changes the state"
 
 T = TypeVar("T")
 
 _ABSENT = object()
+_STATE_TYPES = frozenset({NoneType, bool, int, float, str, tuple, Map})
 
 
 class GuardedMachine(StateMachine):
@@ -63,7 +67,7 @@ class GuardedMachine(StateMachine):
         """
         self.machine = machine
         self._tell = tell and lru_cache(TRACEBACKS_REMEMBERED)(tell)
-        for name in ("kind", "forms", "is_keyed", "version"):
+        for name in ("kind", "forms", "is_keyed", "version", "examples"):
             setattr(self, name, getattr(machine, name))
 
     @override
@@ -79,9 +83,13 @@ class GuardedMachine(StateMachine):
     @override
     def upgraded(self, state: State) -> State:
         """Convert *state* to this version; ValueError if the result cannot be saved."""
-        upgraded = self.machine.upgraded(state)
-        if not is_state(upgraded):
-            raise ValueError(f"the upgraded state of {self.kind} cannot be saved")
+        try:
+            upgraded = self.machine.upgraded(state)
+            if not is_state(upgraded):
+                raise ValueError(f"the upgraded state of {self.kind} cannot be saved")  # noqa: TRY301
+        except (Exception, SystemExit) as error:
+            self._report(error)
+            raise
         return upgraded
 
     @override
@@ -96,8 +104,7 @@ class GuardedMachine(StateMachine):
         """
         Apply *command*; if the machine fails, change nothing and return an error result.
 
-        The new state is checked even if it is the same object as before. The check rejects all
-        mutable types, so it catches a machine that changes its state in place.
+        *state* has passed the same checks, so it is immutable, and only the changes need checking.
         """
         try:
             returned: object = self.machine.apply(state, command)
@@ -109,10 +116,19 @@ class GuardedMachine(StateMachine):
         if type(returned) is not tuple or len(returned) != 2:  # noqa: PLR2004 - a pair
             return state, Failure("ERR the state machine returns no pair of state and result")
         after, result = returned[0], _as_tuples(returned[1])
-        if not is_state(after):
-            return state, self._not_kept("state", after, is_state)
-        if self.is_keyed and not changes_only(self.keys(command), state, after):
-            return state, Failure("ERR the state machine changes what the command does not name")
+        if after is not state:
+            old, new = _differing(state, after)
+            if not is_state(new):
+                return state, self._not_kept("state", new, is_state)
+            if self.is_keyed and not changes_only(self.keys(command), old, new):
+                return state, Failure(
+                    "ERR the state machine changes what the command does not name"
+                )
+            if self._tell is not None and self.is_read(command) and not is_same(old, new):
+                self._tell(
+                    f"the command {command[0]} of the state machine {self.kind} {CHANGING_READ}. "
+                    "Such a change is usually lost: leave it out, or make the command a write"
+                )
         if not is_result(result):
             return state, self._not_kept("result", result, is_result)
         return after, result
@@ -159,11 +175,12 @@ class GuardedMachine(StateMachine):
 
         If the machine fails to answer, report any difference as a change of the whole state.
         """
-        return self._guarded(
+        found = self._guarded(
             lambda: tuple(self.machine.changes(before, after, command)),
             is_good=_are_changes,
-            otherwise=super().changes(before, after, command),
+            otherwise=None,
         )
+        return super().changes(before, after, command) if found is None else found
 
     @override
     def summary(self, state: State) -> str | None:
@@ -234,6 +251,21 @@ def _are_changes(found: object) -> bool:
         and is_state(change[1])
         for change in found
     )
+
+
+def _differing(before: State, after: State) -> tuple[State, State]:
+    """Return two Maps without the entries that they share, or any other states as they are."""
+    if type(before) is not Map or type(after) is not Map:
+        return before, after
+    parts = unshared(before, after)
+    if not _STATE_TYPES.issuperset(map(type, parts)):
+        return before, after
+    texts = (part for part in parts if type(part) is str)
+    keys = {key for key in texts if before.get(key, _ABSENT) is not after.get(key, _ABSENT)}
+    old, new = (Map({key: one[key] for key in keys if key in one}) for one in (before, after))
+    # Otherwise a new key is not a string.
+    has_all = len(new) - len(old) == len(after) - len(before)
+    return (old, new) if has_all else (before, after)
 
 
 def changes_only(keys: Collection[str], before: State, after: State) -> bool:

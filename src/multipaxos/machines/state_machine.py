@@ -60,6 +60,9 @@ A command's result. True: it was done. False: its condition did not hold. None: 
 """
 
 
+NEEDS_BUILT_IN = "needs the built-in state machine"
+"""Part of the error for a built-in command that a user's machine lacks."""
+
 EXPIRED = "EXPIRED"
 """The command that removes the named keys if they have expired."""
 
@@ -105,6 +108,9 @@ The maximum length, in characters, of a value that goes into the state's checksu
 For a longer value, a built-in machine uses only its length and this many of its characters: half
 from its beginning, and half from its end.
 """
+
+SUMMARIZED_MAX = 100
+"""By default, the summary of a state with more keys than this only counts them."""
 
 RESULT_DEPTH_MAX = 16
 """The maximum nesting of lists in a result."""
@@ -208,6 +214,9 @@ class StateMachine(ABC):
 
     forms: ClassVar[Mapping[str, CommandForm]]
     """The syntax of each command, by its name in capitals."""
+
+    examples: ClassVar[Sequence[Command]] = ()
+    """Valid commands for the simulator, which cannot guess arguments such as dates."""
 
     is_keyed: ClassVar[bool] = False
     """
@@ -417,6 +426,8 @@ class StateMachine(ABC):
 
     def summary(self, state: State) -> str | None:
         """Return a short description of *state* for people; None if there is nothing."""
+        if isinstance(state, Map) and len(state) > SUMMARIZED_MAX:
+            return f"{len(state)} keys"
         return None if state is None else str(state)
 
 

@@ -189,15 +189,7 @@ class Server(Node):
         if version_of_machine(replica.snapshot.charter) < NOTICES_RELEASE:
             return
         for peer in sorted({*replica.peers} - gone):
-            envelope = Envelope(
-                cluster=self.cluster,
-                chain_id=replica.chain_id,
-                instance=replica.instance,
-                sender=self.uid,
-                receiver=peer,
-                message=subscribers,
-            )
-            self.driver.messenger.send(envelope)
+            self._notify(peer, subscribers)
 
     def _serve_metrics(self, metrics: "Metrics") -> None:
         from multipaxos.runtime.monitoring import http_port, readings  # noqa: PLC0415 - slow import

@@ -64,7 +64,7 @@ from multipaxos.machines.pipelines import (
     knows_transactions,
 )
 from multipaxos.machines.register import Register
-from multipaxos.machines.state_machine import Command, Result, StateMachine
+from multipaxos.machines.state_machine import NEEDS_BUILT_IN, Command, Result, StateMachine
 from multipaxos.machines.texts import bytes_of, escapes
 from multipaxos.system.clock import wall_milliseconds
 
@@ -92,6 +92,11 @@ def machine_command(
     if known == TRANSACTION and knows_transactions(machine):
         machine = _pipelined(machine)
     elif known not in machine.forms:
+        if not machine.is_built_in and (known in DECLARED or known == TRANSACTION):
+            raise RefusedError(
+                f"ERR unknown command '{known}': this call {NEEDS_BUILT_IN}, and the cluster "
+                f"runs {machine.kind}"
+            )
         raise unknown_command(name, arguments)
     check_sizes(arguments, rules)
     command = fitting_message(command_from(rules.machine, known, arguments))

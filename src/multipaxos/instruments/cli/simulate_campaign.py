@@ -5,6 +5,7 @@ from collections.abc import Generator
 from contextlib import ExitStack, closing
 from functools import partial
 from itertools import islice
+from random import Random
 
 from rich.progress import BarColumn, MofNCompleteColumn, TimeRemainingColumn
 from rich.text import Text
@@ -19,6 +20,7 @@ from multipaxos.instruments.cli.simulate_run import (
     tell_machine_error,
     tell_old_copies,
     tell_smallest,
+    tell_untried,
     tell_violation,
 )
 from multipaxos.instruments.cli.simulated_storage import disks_of, messenger_of
@@ -93,6 +95,9 @@ def simulate_many(
     else:
         page.say(f"No invariant broke in {runs}.", style=f"bold {GREEN if has_all else AMBER}")
     _tell_undecided(page, tally)
+    # The runs are played elsewhere, so draw as many commands as a few of them have.
+    draw = plan.pattern.commands(Random(plan.seed)).draw
+    tell_untried(page, plan.pattern, (draw(n, is_read=n % 3 == 0) for n in range(2000)))
     if interrupted:
         return EXIT_INTERRUPTED
     return EXIT_FAILED if not has_all or (folder is not None and folder.progress.found) else 0

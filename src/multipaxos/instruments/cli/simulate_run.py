@@ -2,6 +2,7 @@
 
 import gc
 import time
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 
@@ -23,7 +24,9 @@ from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
 from multipaxos.instruments.simulation.plan import RunPlan, render_numbers
 from multipaxos.instruments.simulation.random_run import RunResult
 from multipaxos.instruments.simulation.statistics import Counting, Sometimes, Statistics
+from multipaxos.instruments.simulation.workloads.commands import untried
 from multipaxos.machines.register import Register
+from multipaxos.machines.state_machine import Command
 from multipaxos.trace import write_trace
 from multipaxos.trace.colours import AMBER, GREEN, RED
 from multipaxos.trace.words.values import counted
@@ -55,6 +58,7 @@ def simulate_one(page: Page, plan: RunPlan, trace: Path | None) -> int:
         tell_smallest(page, plan, violation)
         return EXIT_FAILED
     _tell_result(page, plan, result, counting.result(run.cluster.invariants.chosen, result))
+    tell_untried(page, plan, (request.command for request in run.requests))
     if run.redis is not None:
         page.label("Redis clients", run.redis.summary())
     if run.undecided is not None:
@@ -126,6 +130,20 @@ def _tell_result(page: Page, plan: RunPlan, result: RunResult, statistics: Stati
     seen = [f"{statistics.seen[each]} {each}" for each in Sometimes]
     page.label("seen", ", ".join(seen))
     tell_old_copies(page, statistics)
+
+
+def tell_untried(page: Page, plan: RunPlan, commands: Iterable[Command]) -> None:
+    """Name the commands of a user's state machine that *commands* do not test."""
+    if plan.machine.is_built_in:
+        return
+    lacks = ("was never sent", "only fails with the arguments drawn")
+    for names, lack in zip(untried(plan.machine, commands), lacks, strict=True):
+        if names:
+            page.say(
+                f"Not tested: {', '.join(names)}. {'Each' if names[1:] else 'It'} {lack}. List "
+                "valid commands in the class's `examples`, as tuples of strings.",
+                style=f"bold {AMBER}",
+            )
 
 
 def tell_machine_error(page: Page, traceback: str | None) -> None:

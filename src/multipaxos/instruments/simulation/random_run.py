@@ -24,7 +24,7 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.instruments.bugs import compose_with
 from multipaxos.instruments.invariants.linearizability import UndecidedError, check_linearizable
-from multipaxos.instruments.invariants.names import PROGRESS
+from multipaxos.instruments.invariants.names import LINEARIZABLE, PROGRESS
 from multipaxos.instruments.invariants.step_coverage import NEEDS
 from multipaxos.instruments.invariants.violation import InvariantViolation, violation_of
 from multipaxos.instruments.simulation.clock import draw_rates
@@ -53,6 +53,7 @@ from multipaxos.instruments.simulation.workloads.clients import SimulatedClient,
 from multipaxos.instruments.simulation.workloads.commands import Commands
 from multipaxos.instruments.simulation.workloads.schedule import Request, by_client
 from multipaxos.machines import find_machine
+from multipaxos.machines.guard import CHANGING_READ
 from multipaxos.machines.internal_errors import not_contained
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver
@@ -179,6 +180,7 @@ class RandomRun:
         self.plan = plan
         self.machine_error: str | None = None
         """The traceback of the first error in a user's state machine."""
+        self._changing_read: str | None = None
         self.fault_plan = plan.fault_plan()
         self.faults: tuple[Fault, ...] = plan.fault_schedule()
         self.requests: tuple[Request, ...] = plan.request_schedule()
@@ -339,7 +341,10 @@ class RandomRun:
         return nullcontext() if self.redis is None else self.redis.surroundings.of_servers()
 
     def _note_machine_error(self, traceback: str) -> None:
-        self.machine_error = self.machine_error or traceback
+        if CHANGING_READ in traceback:
+            self._changing_read = self._changing_read or traceback
+        else:
+            self.machine_error = self.machine_error or traceback
 
     def _disturb(self) -> None:
         """Run the first phase: inject faults, while the invariants are checked at every event."""
@@ -572,6 +577,8 @@ class RandomRun:
 
     def _check_results(self) -> None:
         """Check that what the clients saw is linearizable."""
+        if self._changing_read is not None:
+            raise InvariantViolation(LINEARIZABLE, None, self._changing_read)
         try:
             if self.redis is not None:
                 self.redis.judge()

@@ -118,6 +118,19 @@ def sized_state_of(state: State) -> SizedState:
     return SizedState(state, size, notable, object(), others=others)
 
 
+def resized(before: SizedState, state: State, keys: Iterable[str] | None) -> SizedState:
+    """Measure *state*, which differs from *before* only at *keys*; anywhere if that is None."""
+    old, size, notable = before.state, before.bytes, before.notable
+    are_maps = type(old) is Map and type(state) is Map
+    if keys is None or not are_maps or before.others or others_in(state):
+        return sized_state_of(state)
+    for key in keys:
+        size -= _size_of_entry(key, old[key]) if key in old else 0
+        size += _size_of_entry(key, state[key]) if key in state else 0
+        notable = notable.after(key, state.get(key))
+    return SizedState(state, size, notable, object())
+
+
 def size_of(state: State) -> int:
     """
     Return the size of *state* for the quota: its texts in UTF-8, plus overhead per entry.

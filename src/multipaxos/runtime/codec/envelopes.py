@@ -18,7 +18,7 @@ from multipaxos.chain.fields import fault_in_message
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Answered, Envelope, IAmAt, WhereAreYou, snake_name
 from multipaxos.runtime.codec import derived, wire
-from multipaxos.runtime.codec.notices import LongMessageComing, Subscribers
+from multipaxos.runtime.codec.notices import KnownCommands, LongMessageComing, Subscribers
 from multipaxos.runtime.codec.parts import as_proposal, check_acceptance
 from multipaxos.runtime.codec.text import MalformedDatagramError, as_json, decode
 
@@ -47,7 +47,7 @@ def _built_in() -> frozenset[type]:
     # package only to validate their input need not load them.
     from multipaxos.composition import MESSAGES  # noqa: PLC0415
 
-    notices = {LongMessageComing, Subscribers}
+    notices = {KnownCommands, LongMessageComing, Subscribers}
     return frozenset(MESSAGES.values()) - {Answered} | {derived.Answered} | notices
 
 

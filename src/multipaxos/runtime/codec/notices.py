@@ -6,8 +6,11 @@ from typing import TypeAlias
 from multipaxos.chain.fields import Natural
 
 NOTICES_RELEASE = 7
+COMMANDS_RELEASE = 10
 
 Counts: TypeAlias = tuple[tuple[str, Natural], ...]
+Form: TypeAlias = tuple[int, str, int, int | None]
+"""A version of a machine, the name of a command, and its least and most arguments."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,3 +26,10 @@ class Subscribers:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LongMessageComing:
     """Tells a server that the sender is encoding a long message, and may be silent meanwhile."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KnownCommands:
+    """Tells a server which commands the sender's state machine has, if that is a user's own."""
+
+    forms: tuple[Form, ...]

@@ -47,6 +47,7 @@ from multipaxos.machines.versions.earlier import NEWEST_VERSION
 from multipaxos.runtime.node.estimates import FREE, Estimate, dry_run, estimate_of
 from multipaxos.runtime.node.long_reads import MAY_BE_LOCAL, LongReads
 from multipaxos.runtime.node.older_chains import ERASES_VALKEY, erases_valkey
+from multipaxos.runtime.node.peer_commands import PeerCommands
 from multipaxos.runtime.node.reserve import with_reserve
 from multipaxos.runtime.node.turns import Turns
 from multipaxos.system.memory import Headroom, memory_bytes
@@ -109,6 +110,8 @@ class Admission:
         itself.
         """
         self.headroom = Headroom(memory_bytes())
+        self.peer_commands: PeerCommands | None = None
+        """Set if the state machine is a user's own."""
         self._held_max = min(HELD_BYTES_MAX, memory_bytes() // 2)
         """The most memory that a command may hold in a dry run at this server."""
         self._replica, self._long_reads = replica, long_reads
@@ -119,7 +122,7 @@ class Admission:
         self._costly: set[RequestID] = set()
         """The requests that are in one of these two queues, or have their turn."""
         self._running: dict[RequestID, Callable[[], None]] = {}
-        """Maps each local read or dry run in progress to the function that cancels it."""
+        """Maps each local read, dry run or wait for the peers to the function that cancels it."""
         self._abandoned: dict[RequestID, int] = {}
         """The length in characters of each long, unfinished request whose client has left."""
 
@@ -142,6 +145,8 @@ class Admission:
         is_read = self._replica.machine.is_read(command)
         if self._replica.machine.version < NEWEST_VERSION and erases_valkey(self._replica, command):
             self._on_outcome(request_id, TOO_COSTLY_TOGETHER if is_divisible else ERASES_VALKEY)
+            return
+        if self.peer_commands and not self._suits_peers(request, is_divisible=is_divisible):
             return
         is_near_limit = not is_read and self._is_near_limit()
         estimate = estimate_of(self._replica, command, self._stopwatch, is_near_limit=is_near_limit)
@@ -267,6 +272,24 @@ class Admission:
         self._running[request_id] = self._long_reads.begin(read, on_outcome, is_quick=is_quick)
 
     # -- whether it goes at all --------------------------------------------------------------------
+
+    def _suits_peers(self, request: Request, *, is_divisible: bool) -> bool:
+        """Tell whether the members have the commands of *request*; else refuse it, or wait."""
+        peers, (request_id, command, _) = self.peer_commands, request
+        assert peers is not None, "the machine is a user's own"
+
+        def resume() -> None:
+            del self._running[request_id]
+            self.admit(request, is_divisible=is_divisible)
+            self._flush()
+
+        if refusal := peers.refusal(command):
+            self._on_outcome(request_id, TOO_COSTLY_TOGETHER if is_divisible else refusal)
+        elif peers.are_known():
+            return True
+        else:
+            self._running[request_id] = peers.when_known(resume)
+        return False
 
     def _is_one_too_many(self, request_id: RequestID, command: Command) -> bool:
         """

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from composable_paxos import PeerID
 from multipaxos.chain.effects import Timer
 from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster, Update, Updates
-from multipaxos.chain.messages import Envelope, Forward, IAmAt, WhereAreYou
+from multipaxos.chain.messages import ChainMessage, Envelope, Forward, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import SHORTCUTS, own_messages
 from multipaxos.configuration.cluster_key import names_of
@@ -45,6 +45,7 @@ from multipaxos.runtime.node.key_watch import KeyWatch
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.majority import STILL_ASKING, CannotGoOnError, MajorityCheck
 from multipaxos.runtime.node.operator_log import OperatorLog
+from multipaxos.runtime.node.peer_commands import PeerCommands
 from multipaxos.runtime.node.requests import Requests
 from multipaxos.runtime.node.status import Addresses
 from multipaxos.runtime.node.users_watch import UsersWatch
@@ -89,7 +90,7 @@ class Node:
     again.
     """
 
-    def __init__(  # noqa: PLR0913 - its parts and callbacks
+    def __init__(  # noqa: PLR0913, PLR0915 - its parts and callbacks
         self,
         options: ServerOptions,
         *,
@@ -180,6 +181,9 @@ class Node:
             trace=observer if observer.sinks else None,
             stopwatch=clock.seconds,
         )
+        if not self.machine.is_built_in:
+            commands = PeerCommands(replica, self._notify, self.contact.peers_gone)
+            self.requests.admission.peer_commands = commands
         self.users_watch = UsersWatch(
             self.config, self.logins, reactor, tell, replica=replica, requests=self.requests
         )
@@ -616,6 +620,20 @@ class Node:
             # Take the peer's software release from its probes, and not from its answers. A peer
             # that uses ``hold_version`` to delay an upgrade claims an older release in its answers.
             self.log.report_peer_release(sender, message.release)
+        if commands := self.requests.admission.peer_commands:
+            commands.hear(envelope)
+
+    def _notify(self, uid: PeerID, notice: ChainMessage) -> None:
+        """Send *uid* a message that is no part of the protocol."""
+        envelope = Envelope(
+            cluster=self.cluster,
+            chain_id=self.replica.chain_id,
+            instance=self.replica.instance,
+            sender=self.uid,
+            receiver=uid,
+            message=notice,
+        )
+        self.driver.messenger.send(envelope)
 
     def _ask_where(self, uid: PeerID) -> None:
         self.driver.run(self.replica.ask_where, uid)

@@ -79,7 +79,16 @@ def beginning_of(
     is_held = is_held and machine.is_built_in and header.version >= THIRD_VERSION
     if is_held:
         machine = machine.of_version(header.version)
-    state = machine.upgraded_from(header.version, state_of(_entries_that_fit(reader)))
+    state = state_of(_entries_that_fit(reader))
+    try:
+        state = machine.upgraded_from(header.version, state)
+    except Exception as error:
+        if machine.is_built_in:
+            raise
+        raise BackupError(
+            f"upgraded() fails on the backup's state with {error!a:.200}: mend that method, or "
+            f"restore with the class of version {header.version}"
+        ) from error
     instance = first_link_after(header.link + 1, now_microseconds)
     return Backup(
         chain_id=header.chain,

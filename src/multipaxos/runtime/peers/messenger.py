@@ -25,7 +25,12 @@ from multipaxos.loop.reactor import Reactor
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.codec.envelopes import Encoder, UnknownMessageError, decode_envelope
-from multipaxos.runtime.codec.notices import NOTICES_RELEASE, LongMessageComing, Subscribers
+from multipaxos.runtime.codec.notices import (
+    NOTICES_RELEASE,
+    KnownCommands,
+    LongMessageComing,
+    Subscribers,
+)
 from multipaxos.runtime.codec.text import TakesLongError
 from multipaxos.runtime.peers.address_book import AddressBook, Position
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, RefusedError
@@ -58,7 +63,8 @@ _TOO_MANY = "a long message was dropped, because too many others wait here"
 _FORWARD = b'{"type":"forward"'
 _READS = (PACKET_BYTES_MAX,) * AT_ONCE_MAX
 _MARKED = frozenset({WhereAreYou, IAmAt})
-_GREETINGS = _MARKED | {Subscribers}
+_NOTICES = frozenset({KnownCommands, Subscribers})
+_GREETINGS = _MARKED | _NOTICES
 _SPEAKER_OF: dict[type, Callable[[Any], str]] = {
     **dict.fromkeys((Prepare, Accept), attrgetter("proposal_id.uid")),
     **dict.fromkeys((Promise, Accepted, Nack), attrgetter("acceptor")),
@@ -76,7 +82,7 @@ class PeerMessenger:
 
     Incoming messages are passed to *on_envelopes* in batches. Some are passed to *on_greeting*
     first: the first message from each peer, every WhereAreYou probe, and every IAmAt answer.
-    Messages of the type ``Subscribers`` are passed only to *on_greeting*.
+    Messages of the types ``Subscribers`` and ``KnownCommands`` are passed only to *on_greeting*.
 
     If *tcp_only* is true, no datagrams are sent. They are still accepted, so the servers need not
     agree on this setting.
@@ -424,7 +430,7 @@ class PeerMessenger:
         if kind in _GREETINGS or sender not in self.last_heard:
             self._on_greeting(envelope := self._unmarked(envelope))
         self.last_heard[sender] = self._seconds()
-        return [] if kind is Subscribers else [envelope]
+        return [] if kind in _NOTICES else [envelope]
 
     def _unmarked(self, envelope: Envelope) -> Envelope:
         unmarked = self._questions.unmarked(envelope)

@@ -48,6 +48,7 @@ from multipaxos.front_end.commands.script_tasks import (
 from multipaxos.front_end.requests.coalescing import COALESCED
 from multipaxos.front_end.rights import ALL_RIGHTS, Rights
 from multipaxos.loop.reactor import Timeout
+from multipaxos.machines.changed_keys import changed_keys
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
 from multipaxos.machines.declaring.syntax import NOW
 from multipaxos.machines.execution import inner
@@ -56,7 +57,6 @@ from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.pipelines import LEFT_OUT, PIPELINE, SCRIPT
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.scripting.changed_keys import changed_keys
 from multipaxos.runtime.scripting.runs import Batch, Run
 from multipaxos.runtime.scripting.settlement import Settlement, without_writes
 from multipaxos.runtime.scripting.threads import Threads

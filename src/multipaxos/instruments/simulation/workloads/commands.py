@@ -20,7 +20,7 @@ from multipaxos.machines.execution import inner
 from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.pipelines import knows_databases
 from multipaxos.machines.register import FirstRegister, Register
-from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.machines.state_machine import Command, Failure, StateMachine, apply_safely
 
 _NOT_DRAWN = ("MOVE", "SETEX", "PSETEX", "RENAMENX")
 STRINGS = [name for name in strings.COMMANDS | all_keys.COMMANDS if name not in _NOT_DRAWN]
@@ -51,13 +51,16 @@ from the short lists of common commands.
 DATABASES_IN_TURN = (0, 0, 0, 1)
 """The database numbers that successive requests cycle through."""
 
+EXAMPLES = 0.75
+"""The probability that a command which has examples is one of those."""
+
 TRIES_MAX = 100
 ARGUMENTS_MORE_MAX = 3
 """The maximum number of optional arguments in a random command."""
 
 
 class NoCommandError(ValueError):
-    """A state machine refuses every command that can be drawn for it."""
+    """A state machine refuses every command that can be drawn for it, or one of its examples."""
 
 
 class Commands(ABC):
@@ -242,6 +245,7 @@ class AnyCommands(Commands):
         """
         super().__init__(machine, rng)
         self._recent: deque[str] = deque(maxlen=RECENT)
+        self._examples = [_checked_example(machine, example) for example in machine.examples]
         self._accepted: dict[str, Command] = {}
         """For each command name, one command that the machine accepts, as a fallback."""
         for name in sorted(machine.forms if names is None else names):
@@ -249,7 +253,10 @@ class AnyCommands(Commands):
             if command is not None:
                 self._accepted[name] = command
         if not self._accepted:
-            raise NoCommandError(f"the state machine {machine.kind} refuses every random command")
+            raise NoCommandError(
+                f"the state machine {machine.kind} refuses every random command: "
+                "list valid ones in its `examples`"
+            )
 
     @override
     def draw(self, number: int, *, is_read: bool) -> Command:
@@ -262,6 +269,13 @@ class AnyCommands(Commands):
         return self._try(name, number) or self._accepted[name]
 
     def _try(self, name: str, number: int) -> Command | None:
+        examples = [example for example in self._examples if example[0] == name]
+        if not examples:
+            return self._make_up(name, number)
+        made_up = None if self.rng.random() < EXAMPLES else self._make_up(name, number)
+        return made_up or self.rng.choice(examples)
+
+    def _make_up(self, name: str, number: int) -> Command | None:
         form = self.machine.forms[name]
         most = form.arguments_min + ARGUMENTS_MORE_MAX
         if form.arguments_max is not None:
@@ -283,3 +297,22 @@ class AnyCommands(Commands):
         if is_key:
             return self.rng.choice(TEXT_KEYS)
         return self.rng.choice((f"v{number}", str(self.rng.randint(1, 3)), *self._recent))
+
+
+def _checked_example(machine: StateMachine, example: object) -> Command:
+    command = tuple(example) if isinstance(example, tuple | list) else ()
+    is_command = {*map(type, command)} == {str}
+    if fault := machine.refusal(command) if is_command else "it must be a tuple of strings":
+        raise NoCommandError(f"the example {example!r} of {machine.kind} is invalid: {fault}")
+    return command
+
+
+def untried(machine: StateMachine, commands: Iterable[Command]) -> tuple[list[str], list[str]]:
+    """Return the names that *commands* lack, and those that always fail when applied in order."""
+    state, sent, done = machine.initial(), set(), set()
+    for command in commands:
+        state, result = apply_safely(machine, state, command)
+        sent.add(command[0])
+        if not isinstance(result, Failure):
+            done.add(command[0])
+    return sorted(machine.forms.keys() - sent), sorted(machine.forms.keys() & sent - done)

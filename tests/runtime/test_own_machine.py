@@ -1,0 +1,242 @@
+"""A user's own state machine stays quick with many keys, and safe through a deployment."""
+
+from dataclasses import replace
+from enum import StrEnum
+from random import Random
+from typing import Any, ClassVar
+
+import pytest
+from click.testing import CliRunner
+from immutables import Map
+from tests.servers.cluster import Cluster
+from typing_extensions import override
+
+from multipaxos import CommandForm, Failure, StateMachine
+from multipaxos.chain.links import RequestID
+from multipaxos.instruments.cli.simulate import simulate
+from multipaxos.machines import find_machine, guard
+from multipaxos.machines.charter import version_command
+from multipaxos.machines.execution import apply_within
+from multipaxos.machines.keyspace import quota
+from multipaxos.runtime.options import ServerOptions
+
+BOOK = CommandForm(usage="BOOK seat price", arguments_min=2, arguments_max=2, first_key=0)
+SHOW = CommandForm(usage="SHOW seat", arguments_min=1, arguments_max=1, first_key=0, reads=True)
+LARGE = Map({str(number): None if number == 7 else 1 for number in range(5000)})
+
+
+class Seats(StateMachine):
+    """Keeps a price for each seat."""
+
+    kind, is_keyed = "seats", True
+    forms: ClassVar = {"BOOK": BOOK, "SHOW": SHOW}
+
+    @override
+    def initial(self) -> Any:
+        return Map()
+
+    @override
+    def apply(self, state: Any, command: Any) -> Any:
+        if command[0] == "SHOW":
+            return state, state.get(command[1])
+        return state.set(*command[1:3]), 1
+
+    @override
+    def changes(self, before: Any, after: Any, command: Any) -> Any:
+        return [(command[1], after.get(command[1]))]
+
+
+class WithGifts(Seats):
+    """Adds a command, and an optional argument."""
+
+    forms: ClassVar = {"BOOK": replace(BOOK, arguments_max=None), "GIVE": BOOK, "SHOW": SHOW}
+
+
+class InCents(Seats):
+    """Can convert only whole prices, and forgets to return an empty state."""
+
+    version, earlier = 2, Seats
+
+    @override
+    def upgraded(self, state: Any) -> Any:
+        return Map({seat: 100 * int(price) for seat, price in state.items()}) or None
+
+
+class Mended(InCents):
+    """Converts any price."""
+
+    @override
+    def upgraded(self, state: Any) -> Any:
+        return Map({seat: round(100 * float(price)) for seat, price in state.items()})
+
+
+class Picky(Seats):
+    """Refuses the prices that the simulator makes up."""
+
+    @override
+    def refusal(self, command: Any) -> str | None:
+        return "ERR no price" if command[0] == "BOOK" and "." not in command[2] else None
+
+
+class Failing(Seats):
+    """Finds those prices wrong only when it applies them."""
+
+    @override
+    def apply(self, state: Any, command: Any) -> Any:
+        return state, Failure("ERR no price") if command[0] == "BOOK" else None
+
+
+class Helpful(Picky):
+    """Tells the simulator a valid price."""
+
+    examples = (("BOOK", "a", "9.90"),)
+
+
+class Misleading(Picky):
+    """Has an invalid example."""
+
+    examples = ("BOOK a 9.90",)
+
+
+class Peeking(Seats):
+    """Changes the state in a read."""
+
+    @override
+    def apply(self, state: Any, command: Any) -> Any:
+        return state.set(command[1], command[0]), 1
+
+
+class Deployment(Cluster):
+    """Three servers that begin with Seats."""
+
+    machine: type = Seats
+
+    def deploy(self, machine: type, uids: str) -> None:
+        """Restart *uids* with *machine*."""
+        self.machine = machine
+        self.stop(uids)
+        self.start(uids)
+
+    def switch(self, *before: tuple[str, ...]) -> Any:
+        """Ask for version 2 in one batch with the commands *before*; return the result."""
+        self.run_until_serving()
+        server, outcomes = self.servers[self.master or "A"], []
+        for place, command in enumerate(
+            (*before, version_command(server.replica.snapshot.charter, 2))
+        ):
+            server.requests.submit(
+                RequestID(f"c{place}", server.instance), command, outcomes.append
+            )
+        self.run_until(lambda: len(outcomes) > len(before))
+        return outcomes[-1].result
+
+    @override
+    def _options(self, uid: str) -> ServerOptions:
+        return replace(super()._options(uid), state=f"{__name__}:{self.machine.__name__}")
+
+
+def test_a_command_visits_only_what_it_changes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The size is right all the same."""
+    machine, sized, visits = find_machine(f"{__name__}:Seats"), quota.sized_state_of(LARGE), []
+    for module, name in ((guard, "is_text"), (guard, "is_same"), (quota, "_size_of_entry")):
+        real = getattr(module, name)
+        monkeypatch.setattr(module, name, lambda *a, real=real: (visits.append(a), real(*a))[1])
+
+    for command in (("BOOK", "new", "é"), ("BOOK", "7", "1"), ("SHOW", "7")):
+        sized, *_ = apply_within(0, machine, sized, command, 0)
+
+    assert machine.summary(sized.state) == "5001 keys"
+    assert len(visits) < 20
+    assert sized == quota.sized_state_of(LARGE.update({"new": "é", "7": "1"}))
+
+
+def test_the_quick_checks_agree_with_a_walk_of_the_whole_state() -> None:
+    """So logged commands keep their results."""
+    rng, machine, loop = Random(1), Seats(), list[Any]()
+    loop.append(loop)
+    keys = ["a", "7", "8", "b", 8, None, StrEnum("Key", {"NINE": "9"}).NINE, "\ud800"]
+    values = [1, 1, True, 1.0, None, "7", loop, (Map(a=[]),), Map(a=1), 2**63]
+    for _ in range(600):
+        before = after = Map({str(n): LARGE[str(n)] for n in range(rng.choice([0, 10, 17, 99]))})
+        for key in rng.sample(keys, rng.randint(1, 2)):
+            after = after.delete(key) if key in after else after
+            after = after.set(key, rng.choice(values)) if rng.random() < 0.7 else after
+        machine.apply = lambda *_, after=after: (after, 1)
+
+        _, result = guard.GuardedMachine(machine).apply(before, ("BOOK", "a", "1"))
+
+        if guard.is_state(after):
+            assert (result == 1) == guard.changes_only(["a"], before, after)
+        else:
+            assert "cannot be kept" in result.text
+
+
+@pytest.mark.parametrize("command", ["GIVE 2A 0", "BOOK 2A 0 aisle"])
+def test_an_added_command_is_refused_until_all_members_have_it(command: str) -> None:
+    """That holds from a server's first moment, and the other commands work meanwhile."""
+    cluster = Deployment()
+    for uid in "AB":
+        cluster.deploy(WithGifts, uid)
+        cluster.run(0 if uid == "A" else 1)
+        refused, done = cluster.connect(uid).ask_all(command.split(), ("BOOK", "1A", "5"))
+        assert ("deploy the same code" in str(refused), done) == (True, 1)
+
+    cluster.deploy(WithGifts, "C")
+    cluster.run_until_serving()
+
+    assert [cluster.ask(command, uid) for uid in "ABC"] == [1, 1, 1]
+
+
+def test_a_member_that_is_down_keeps_no_command_out() -> None:
+    """Nobody knows that it lacks one."""
+    cluster = Deployment()
+    cluster.stop("C")
+
+    cluster.deploy(WithGifts, "AB")
+
+    assert cluster.ask("GIVE 2A 0") == 1
+
+
+@pytest.mark.parametrize("has_master", [True, False])
+def test_a_switch_whose_conversion_fails_is_refused(tmp_path: Any, *, has_master: bool) -> None:
+    """The bad value arrives with the switch. A replay with mended code refuses it still."""
+    cluster = Deployment(tmp_path, has_master=has_master)
+    cluster.deploy(InCents, "ABC")
+
+    assert "must be a Map" in cluster.switch().text
+    assert "'9.90'" in cluster.switch(("BOOK", "1A", "9.90")).text
+    assert cluster.ask("MULTIPAXOS RULES SET 0 quota_mib 5")[1] == "true"
+    cluster.deploy(Mended, "ABC")
+    assert cluster.ask("SHOW 1A") == "9.90"
+    assert (cluster.switch(), cluster.ask("SHOW 1A")) == (True, 990)
+
+
+def test_a_server_warns_once_of_a_read_that_changes_the_state() -> None:
+    """It answers as before."""
+    cluster = Cluster(uids="A", options={"state": f"{__name__}:Peeking"})
+
+    assert [cluster.ask("SHOW a"), cluster.ask("SHOW b")] == [1, 1]
+    assert sum(guard.CHANGING_READ in told for told in cluster.told) == 1
+
+
+@pytest.mark.uncounted
+@pytest.mark.parametrize(
+    "words, fails, said",
+    [
+        ("Picky", False, "Not tested: BOOK. It was never sent"),
+        ("Picky --runs 2 --jobs 1", False, "Not tested: BOOK"),
+        ("Failing", False, "Not tested: BOOK. It only fails"),
+        ("Helpful", False, "No invariant broke"),
+        ("Misleading", True, "tuple of strings"),
+        ("Peeking", True, "SHOW of the state machine seats has reads=True"),
+    ],
+)
+def test_the_simulator_says_what_it_has_not_tested(words: str, said: str, *, fails: bool) -> None:
+    """Examples close the gap, and a read that changes the state fails."""
+    result = CliRunner().invoke(
+        simulate, f"--seed 1 --seconds 3 --state-machine {__name__}:{words}"
+    )
+
+    printed = " ".join(f"{result.output} {result.exception}".split())
+    assert said in printed
+    assert (result.exit_code != 0, "Not tested" in printed) == (fails, "Not tested" in said)
