@@ -221,6 +221,7 @@ INTERNAL = frozenset(
         "LINE_CHARACTERS_MAX",
         "SUBMITTED_MAX",
         "EVALUATED_MAX",
+        "REMEMBERED_MAX",
         "SUMMARIZED_MAX",
         "CALLS_MAX",
         "SEPARATE_CONDITIONS_MAX",

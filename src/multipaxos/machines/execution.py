@@ -16,17 +16,18 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from itertools import chain, filterfalse
+from itertools import chain, dropwhile, filterfalse
 from math import inf
 from operator import itemgetter
 from typing import TypeAlias, cast
 
 from typing_extensions import override
 
+from multipaxos.machines.commands.locks import concerns
 from multipaxos.machines.commands.publishing import has_published
 from multipaxos.machines.internal_errors import contain, contain_in_link
 from multipaxos.machines.json_values import fingerprint
-from multipaxos.machines.keyed import ANNOUNCING, COMMANDS, WALKING, KeyedMachine
+from multipaxos.machines.keyed import ANNOUNCING, COMMANDS, READING_MORE, WALKING, KeyedMachine
 from multipaxos.machines.keyspace import allowances
 from multipaxos.machines.keyspace.additions import split_additions
 from multipaxos.machines.keyspace.databases import (
@@ -709,14 +710,29 @@ def _announced(machine: KeyedMachine, state: State, transaction: Command) -> Ite
     Yield the notifications that *transaction* sends to clients, apart from changes of values.
 
     For example, releasing a lock notifies its next holder. The notifications depend on the state
-    after each command, so the commands are applied again, one by one.
+    after each command, so the commands that lead to them are applied again, one by one.
     """
     conditions, commands = parts_of(transaction)
     if not ANNOUNCING.isdisjoint(map(itemgetter(0), commands)):
         machine = machine.at(_time_of(conditions, machine.time))
-        for command in commands:
+        for command in _leading_to_announcements(machine, commands):
             before, (state, _) = state, machine.apply(state, command)
             yield from machine.announcements(before, state, command)
+
+
+def _leading_to_announcements(machine: KeyedMachine, commands: Sequence[Command]) -> list[Command]:
+    """Return those *commands* that notify, and the earlier ones on which they depend."""
+    needed: set[str] = set()
+    found: list[Command] = []
+    backwards = dropwhile(lambda command: command[0] not in ANNOUNCING, reversed(commands))
+    for command in backwards:
+        names = machine.keys_of_all([command])
+        if names is None or command[0] in ANNOUNCING or any(concerns(one, needed) for one in names):
+            found.append(command)
+            needed.update(names or ())
+            if names is None or command[0] in READING_MORE:
+                found += backwards  # It may depend on any key.
+    return found[::-1]
 
 
 def _time_of(conditions: Iterable[Command], otherwise: int) -> int:

@@ -34,7 +34,7 @@ Each Redis command that the script calls raises this limit by far more than that
 SECONDS_WITH_COMMANDS_MAX = 60
 """The limit on a script's processor time, however many commands it calls."""
 WAIT_SECONDS_MAX = 300
-"""The longest time that a server waits for a script, even if the script's thread runs on."""
+"""The longest time that a server waits for all runs of a script, even if a thread runs on."""
 COMMANDS_MAX = 500_000
 MEMORY_BYTES_MAX = 256 * 2**20
 """
@@ -82,6 +82,7 @@ class Stop(Enum):
     )
     COMMAND = "a value exceeds limits.value_bytes_max, or a command of the script is too large"
     CONTESTED = "other clients kept changing the script's keys while it ran"
+    INTERRUPTED = "the master kept changing while the script ran: do it in smaller parts"
     SERVER_MEMORY = "the server's memory has no room for a larger state"
     THREADS = "the server has no thread left for the script"
     FAULT = OUR_BUG

@@ -15,6 +15,8 @@ the library use LOCK and UNLOCK instead, which keep a lock's key in place while 
 """
 
 import re
+from collections.abc import Container
+from itertools import accumulate
 
 from multipaxos.machines.declaring.declarations import Table
 from multipaxos.machines.keyspace import lock_records
@@ -77,6 +79,12 @@ def would_wait(entries: Entries, lock: Command) -> bool:
     This does not check whether the holder's lease has expired.
     """
     return (text_at(0, entries.get(lock[1])) or "").startswith(HELD)
+
+
+def concerns(name: str, named: Container[str]) -> bool:
+    """Tell whether the key *name* is one of the *named*, or could be its counter or its ticket."""
+    queues = accumulate(name.split("/"), "{}/{}".format)
+    return name.removesuffix(COUNTER) in named or any(map(named.__contains__, queues))
 
 
 def rings(

@@ -44,6 +44,7 @@ from multipaxos.machines.pipelines import NAMES, knows_transactions
 from multipaxos.machines.requests import needs_link
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.runtime.node.dates import dated_anew
 from multipaxos.runtime.node.estimates import FREE, Estimate, dry_run, estimate_of
 from multipaxos.runtime.node.long_reads import MAY_BE_LOCAL, LongReads
 from multipaxos.runtime.node.older_chains import ERASES_VALKEY, erases_valkey
@@ -245,7 +246,9 @@ class Admission:
         A read may be answered from this server's own state. A request that may exceed a limit is
         first measured by a dry run in a thread. Any other request is proposed at once.
         """
-        replica, (request_id, command, _) = self._replica, request
+        replica, (request_id, command, since) = self._replica, request
+        command = dated_anew(replica.machine, command)
+        request = request_id, command, since
         # A follower answers costly reads itself. If it forwarded them, the master might have to
         # send the long results of a thousand reads at once.
         is_follower = replica.lease is None and replica.master is not None

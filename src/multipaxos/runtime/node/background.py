@@ -19,6 +19,7 @@ from multipaxos.machines.keyspace.work import AbandonedError, abandoning
 from multipaxos.machines.pieces import characters_in
 from multipaxos.runtime.driver import Driver
 from multipaxos.runtime.node.change_log import ChangeLog, with_changes
+from multipaxos.runtime.node.dates import date_queued_anew
 from multipaxos.thresholds import PATIENCE_SECONDS, is_long
 
 T = TypeVar("T")
@@ -89,10 +90,12 @@ class LinkThread:
                 return effect._replace(changes=tuple(map(with_changes, effect.changes)))
             return effect
 
+        def end(effect: Work) -> None:
+            date_queued_anew(self._driver.replica, self._driver.replica.queue)
+            event(effect)
+
         self._driver.expect_long_save()
-        self.cancel = self._slices.begin(
-            in_thread(apply), partial(self._driver.end_long_link, event)
-        )
+        self.cancel = self._slices.begin(in_thread(apply), partial(self._driver.end_long_link, end))
 
     def _event_seconds(self) -> float:
         return self._seconds() - self._driver.event_began

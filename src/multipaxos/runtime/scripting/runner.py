@@ -27,7 +27,7 @@ If the check fails, the effects are dropped, and the script runs again. So letti
 pass can delay a script, but cannot make its result wrong.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import filterfalse, takewhile
@@ -50,17 +50,16 @@ from multipaxos.front_end.rights import ALL_RIGHTS, Rights
 from multipaxos.loop.reactor import Timeout
 from multipaxos.machines.changed_keys import changed_keys
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
-from multipaxos.machines.declaring.syntax import NOW
 from multipaxos.machines.execution import inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.pipelines import LEFT_OUT, PIPELINE, SCRIPT
 from multipaxos.machines.state_machine import Command
+from multipaxos.runtime.node.dates import date_queued_anew
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.scripting.runs import Batch, Run
 from multipaxos.runtime.scripting.settlement import Settlement, without_writes
 from multipaxos.runtime.scripting.threads import Threads
-from multipaxos.system.clock import wall_milliseconds
 from multipaxos.thresholds import PATIENCE_SECONDS, SHORT_CHARACTERS
 
 POLL_SECONDS = 0.005
@@ -73,7 +72,7 @@ No script starts during the pause.
 """
 RUNS_MAX = 4
 """
-The maximum number of times that one slow script is run.
+The maximum number of times that a server runs one slow script, however often the master changes.
 
 A slow script runs again if the data that it has read has changed in the meantime. If the data
 changes during the last run too, the script is refused.
@@ -81,6 +80,8 @@ changes during the last run too, the script is refused.
 This server holds back all writes during the last run, so only a log entry from another server can
 change the data then.
 """
+REMEMBERED_MAX = 256
+"""For how many slow scripts a server remembers its runs."""
 
 
 @dataclass(slots=True, eq=False)
@@ -94,6 +95,8 @@ class SlowScript:
     """Computes the effects of the run when it ends."""
     began_at: float
     """When this run began, by the server's clock."""
+    deadline: float
+    """When this server gives up on the script, in whichever run."""
     runs: int
     """How many times the script has been run, including this run."""
     used_before: set[str] | None
@@ -141,6 +144,8 @@ class ScriptRunner:
         Its arguments are the script's access rights and that error.
         """
         self._slow: SlowScript | None = None
+        self._spent: dict[RequestID, tuple[int, float]] = {}
+        """The runs and the deadline of recent slow scripts, which return if it leads again."""
         self._poll = Timeout()
         self._waited_seconds = 0.0
         """
@@ -209,6 +214,8 @@ class ScriptRunner:
         if (watch := tasks[0].watch()) and not is_unwritten(*watch):
             return [without_writes(scripts[0], Report(None, []))]
         if slow is None or not slow.has_ended:
+            if self._spent and (spent := next(filter(self._has_no_run_left, scripts), None)):
+                return [without_writes(spent, Stop.INTERRUPTED.report())]
             return self._run(scripts, tasks, before, time, earlier=None)
         if done := self._conclude(slow, before, time):
             return [done]
@@ -257,8 +264,17 @@ class ScriptRunner:
         for script, run in zip(scripts, batch.begun, strict=False):
             slow = self._slow
             if slow is None and not run.is_done:
-                runs, used = (earlier.runs + 1, _keys_to_hold(earlier)) if earlier else (1, set())
-                self._slow = SlowScript(script, run, settlement, began_at, runs, used)
+                runs, deadline = self._count_run(script.request_id, began_at)
+                used = _keys_to_hold(earlier) if earlier else set[str]()
+                self._slow = SlowScript(
+                    script,
+                    run,
+                    settlement,
+                    began_at,
+                    deadline,
+                    runs,
+                    used if runs < RUNS_MAX else None,
+                )
                 self._slow.unreported.append(script.request_id)
             elif slow is None or (run.is_done and self._spares(slow, run.workspace.writes)):
                 self._note_end(run)
@@ -277,6 +293,17 @@ class ScriptRunner:
         return done
 
     # -- slow scripts ------------------------------------------------------------------------------
+
+    def _count_run(self, request_id: RequestID, now: float) -> tuple[int, float]:
+        """Count another slow run of a script; return their number, and the script's deadline."""
+        runs, deadline = self._spent.pop(request_id, (0, now + WAIT_SECONDS_MAX))
+        if len(self._spent) >= REMEMBERED_MAX:
+            del self._spent[next(iter(self._spent))]
+        return self._spent.setdefault(request_id, (runs + 1, deadline))
+
+    def _has_no_run_left(self, script: Update) -> bool:
+        runs, _ = self._spent.get(script.request_id, (0, 0))
+        return runs >= RUNS_MAX
 
     def _may_pass(self, slow: SlowScript, update: Update) -> bool:
         """Tell whether *update* may be proposed while the script *slow* is still running."""
@@ -345,12 +372,12 @@ class ScriptRunner:
             # Start no script for a moment, so that the writes that have waited are proposed first.
             self._pause_turns = PAUSE_TURNS
         elif slow is not None:
-            if not slow.run.is_done and driver.clock.seconds() > slow.began_at + WAIT_SECONDS_MAX:
+            if not slow.run.is_done and driver.clock.seconds() > slow.deadline:
                 slow.run.stop = Stop.TIME
             # The script may have to run again, so its end is reported only once a thread is free.
             has_ended = slow.run.stop is not None or (slow.run.is_done and not are_busy)
             if has_ended and not slow.has_ended:
-                self._date_anew(slow.held)
+                date_queued_anew(replica, slow.held)
             slow.has_ended = has_ended
             self._report_held(slow)
         if self._slow or self._pause_turns:
@@ -378,14 +405,6 @@ class ScriptRunner:
         if waiting:
             self._server.driver.run(replica.mark_held, waiting)
 
-    def _date_anew(self, request_ids: Iterable[RequestID]) -> None:
-        """Renew the time of day in requests that have waited, so that PXAT does not move."""
-        replica, now = self._server.replica, wall_milliseconds()
-        for update in filter(None, map(replica.queue.get, request_ids)):
-            if update.characters <= SHORT_CHARACTERS and NOW in update.command:
-                command = replica.machine.dated(update.command, now)
-                replica.queue[update.request_id] = replace(update, command=command)
-
     def _drop_slow(self) -> None:
         slow, self._slow = self._slow, None
         if slow is not None:
@@ -404,8 +423,7 @@ def _may_be_shared(update: Update) -> bool:
 def _keys_to_hold(outdated: SlowScript) -> set[str] | None:
     """Return the keys that no write may change while the script runs again; None means all keys."""
     workspace = outdated.run.workspace
-    is_last = outdated.runs + 1 == RUNS_MAX
-    if outdated.used_before is None or is_last or not workspace.may_be_moved_to(workspace.time):
+    if outdated.used_before is None or not workspace.may_be_moved_to(workspace.time):
         return None
     return outdated.used_before | workspace.keys_used()
 

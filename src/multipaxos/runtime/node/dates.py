@@ -1,0 +1,32 @@
+"""
+Renews the time of day in requests that have waited.
+
+A command such as ``SET key value PXAT date`` carries the time at which it arrived, and its key
+lives for the difference from when it is proposed. So any wait in between would move the expiry.
+"""
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from multipaxos.chain.links import RequestID
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.declaring.syntax import NOW
+from multipaxos.machines.pipelines import AT, LongRequest, parts_of
+from multipaxos.machines.state_machine import Command, StateMachine
+from multipaxos.system.clock import wall_milliseconds
+
+
+def dated_anew(machine: StateMachine, command: Command) -> Command:
+    """Return *command* with the present time, unless it is too long to rebuild on the loop."""
+    if type(command) is LongRequest or NOW not in command:
+        return command
+    if any(condition[0] == AT for condition in parts_of(command).conditions):
+        return command  # It runs at the time that its script has seen.
+    return machine.dated(command, wall_milliseconds())
+
+
+def date_queued_anew(replica: BaseReplicatedValue, request_ids: Iterable[RequestID]) -> None:
+    """Renew the time in those of the requests that *replica* has queued."""
+    for update in [*filter(None, map(replica.queue.get, request_ids))]:
+        if (command := dated_anew(replica.machine, update.command)) is not update.command:
+            replica.queue[update.request_id] = replace(update, command=command)

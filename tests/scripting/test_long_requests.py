@@ -1,0 +1,120 @@
+"""What a long script or transaction costs in all, and what it does to the writes behind it."""
+
+from random import Random
+from typing import Any
+
+import pytest
+from immutables import Map
+from tests.scripting.test_held_requests import ROUTES, SLOW_INCR, connector
+from tests.servers.cluster import Cluster
+from tests.servers.scripts import LocalThreads
+
+from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import Pipelined, command_from
+from multipaxos.machines.keyspace.databases import tagged
+from multipaxos.machines.pipelines import effects_of, pack_transaction, parts_of
+from multipaxos.runtime.node import background
+from multipaxos.runtime.scripting import runner
+
+ACQUIRES = [f"ACQUIRE a/l a/q a/q/b:{name} {name} 9000" for name in "xyz"]
+RELEASES = [f"RELEASE a/l a/q a/q/b:{name} {name}" for name in "xyz"]
+MEDDLING = "DEL a/q/b:y", "SET a/l#token 1", "SET t x", "RENAME t a/l", "FLUSHDB", "SET other 1"
+
+
+def test_a_release_does_not_repeat_a_scripts_other_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The lock's heir is told all the same."""
+    machine, applied, run = Pipelined(Dictionary()), [], Dictionary.result_in
+    lines = [*ACQUIRES, *["INCR a/n"] * 9, RELEASES[0], "INCR a/n"]
+    script = effects_of(("",), [tuple(line.split()) for line in lines])
+    after, _ = machine.apply(Map(), script)
+    monkeypatch.setattr(Dictionary, "result_in", lambda *a: (applied.append(a[2][0]), run(*a))[1])
+
+    changes = machine.changes(Map(), after, script)
+
+    assert changes[-2][1] == "b:y"
+    assert "INCR" not in applied
+
+
+@pytest.mark.parametrize("database", [0, 3])
+def test_the_notifications_are_those_of_a_whole_replay(database: int) -> None:
+    """The script may also change a lock's tickets, its counter and its key."""
+    rng, machine, told = Random(1), Dictionary(), 0
+    for _ in range(150):
+        lines = ACQUIRES + rng.choices([*ACQUIRES, *RELEASES * 2, *MEDDLING], k=8)
+        writes = [tagged(tuple(line.split()), database) for line in lines]
+        state, expected = Map(), []
+        for write in writes:
+            before, (state, _) = state, machine.apply(state, write)
+            expected += machine.announcements(before, state, write)
+
+        # Between equal states, only the notifications are left.
+        assert [*Pipelined(machine).changes(Map(), Map(), effects_of(("",), writes))] == expected
+        told += len(expected)
+    assert told > 100
+
+
+@pytest.mark.parametrize("value", ["x", "é", "x" * 40_000], ids=["plain", "accent", "long"])
+def test_short_and_long_transactions_are_read_alike(value: str) -> None:
+    """A server remembers the parts of short ones, and never confuses two of them."""
+    for key in map(str, range(100)):
+        name, *words = pack_transaction({key: None}, [("SET", key, value)])
+
+        request = command_from(Dictionary(), name, map(str.encode, words))
+
+        assert (
+            parts_of(request) == parts_of(request) == ((("WATCHED", key),), (("SET", key, value),))
+        )
+
+
+@pytest.mark.uncounted
+def test_a_script_that_outlasts_each_master_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A server that leads again goes on counting its runs."""
+    monkeypatch.setattr(runner, "RUNS_MAX", 2)
+    monkeypatch.setattr(LocalThreads, "slow_seconds", 4)
+    monkeypatch.setattr(LocalThreads, "are_busy", lambda _: False)
+    cluster = Cluster()
+    client = cluster.connect()
+    client.send(["EVAL", SLOW_INCR, 1, "k"])
+
+    for _ in range(12):
+        cluster.run(0.3)
+        cluster.cut_off = {cluster.master}
+        cluster.run_until(lambda: cluster.master)
+        cluster.cut_off = set()
+        if client.read():
+            break
+
+    assert "master kept changing" in str(client.read())
+    assert cluster.ask("GET k") is None
+
+
+@pytest.mark.uncounted
+@pytest.mark.parametrize("route", ROUTES)
+@pytest.mark.parametrize("way", ["alone", "on its key", "on its connection", "in a transaction"])
+def test_a_date_does_not_move_behind_a_long_transaction(
+    route: str, way: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The write's key expires at its date, however long the write has waited."""
+    cluster, date = Cluster(), 1_900_000_000_000
+    connect = connector(cluster, route)
+    wall = lambda: int(date - 100_000 + 1000 * cluster.reactor.seconds())  # noqa: E731
+    monkeypatch.setattr("time.time_ns", lambda: wall() * 10**6)
+    monkeypatch.setattr(background, "is_long", lambda words, **_: words > 100)
+    monkeypatch.setattr(background, "in_thread", lambda work: work)
+
+    def slowly(work: Any, then: Any) -> Any:
+        cluster.reactor.callLater(2, then, work)
+        return lambda: None
+
+    for server in cluster.servers.values():
+        monkeypatch.setattr(server.replica.background._slices, "begin", slowly)  # noqa: SLF001
+    long, key = connect(), "n" if way == "on its key" else "k"
+    long.send(["MULTI"], *[["APPEND", "n", "x"]] * 50, ["EXEC"])
+    cluster.run(0.1)
+
+    write = ["SET", key, 1, "PXAT", date]
+    writes = [["MULTI"], write, ["EXEC"]] if way == "in a transaction" else [write]
+    (long if way == "on its connection" else connect()).send(*writes)
+    cluster.run(4.5)
+
+    assert cluster.ask(f"PTTL {key}") + wall() == pytest.approx(date, abs=200)
