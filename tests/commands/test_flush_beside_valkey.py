@@ -54,6 +54,13 @@ def test_flush_is_refused_while_an_upgrade_is_held(flush: str) -> None:
     assert client.ask("MGET", *STORED) == [*STORED.values()]
 
 
+def test_flush_spares_the_note_of_a_deletion() -> None:
+    """Without it, the next keeper would found an empty store."""
+    state = Map({"valkey/v/erased": f"{7:020} advice"})
+
+    assert Dictionary().apply(state, ("FLUSHDB",))[0] == state
+
+
 def test_old_flush_replays_as_it_ran() -> None:
     """Version 9 has deleted a Valkey."""
     assert Dictionary().of_version(9).apply(Map(STORED), ("FLUSHDB",))[0] == Map()

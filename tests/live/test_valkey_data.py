@@ -51,6 +51,7 @@ def test_deleted_keys_are_stored_again(start: Start, cluster: LiveCluster) -> No
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.delete_prefix("")
     keeper.wait(lambda: keeper.metric("erased") == 1)
+    assert "its keys were deleted" in run("status", "--config", cluster.config_path)
     follow_advice(keeper, "--import")
     keeper.wait_until_ready()
 
@@ -82,6 +83,21 @@ def test_repair_lists_what_it_skips(
 
     keeper.wait_until_ready()
     assert keeper.client(db=1).mget("before", "after") == [b"1", b"500"]
+
+
+def test_damage_is_named_and_not_made_worse(
+    start: Start, cluster: LiveCluster, name: str, tmp_path: Path
+) -> None:
+    """A repair with too few databases would put their writes into another one."""
+    keeper = start(*config(tmp_path, "databases 32"))
+    keeper.client(db=20).flushdb()
+    keeper.end()
+
+    assert "needs more than 20 databases" in refusal(start, "--repair")[1]
+    with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        store.delete(Keys(name).part(0))
+    run("backup", tmp_path / "backup", "--config", cluster.config_path)
+    assert "snapshot/0 is missing" in run("inspect", tmp_path / "backup")
 
 
 def test_operator_sees_a_valkey_and_exports_it_from_a_backup(

@@ -147,6 +147,18 @@ def test_keepers_save_their_data_if_all_keys_are_gone(world: World, tmp_path: Pa
     assert KEYS.erased not in world.keys
 
 
+def test_keys_without_a_head_are_not_overwritten(world: World) -> None:
+    """No keeper was running when the head was deleted."""
+    world.kill(world.start())
+    del world.keys[KEYS.head]
+
+    host = added(world)
+    world.run(10)
+
+    assert KEYS.head not in world.keys
+    assert "restore a backup" in host.keeper.why_not_ready()
+
+
 def test_keeper_that_cannot_save_keeps_its_valkey(world: World, tmp_path: Path) -> None:
     """It tries again."""
     primary, obstacle = world.start(), tmp_path / "multipaxos-valkey"

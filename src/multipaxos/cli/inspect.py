@@ -5,6 +5,7 @@ import sqlite3
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,7 @@ from multipaxos.cli.failures import errors_told
 from multipaxos.cli.parameters import FILE, json_option
 from multipaxos.cli.valkey_status import in_words, sizes_of
 from multipaxos.machines import MACHINES
-from multipaxos.machines.keyspace.databases import split_name
+from multipaxos.machines.keyspace.databases import split_name, stored_name
 from multipaxos.machines.keyspace.pages import HIDDEN
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES
 from multipaxos.machines.keyspace.valkeys import owner_of
@@ -28,7 +29,7 @@ from multipaxos.runtime.storage.base import DamagedError, reason
 from multipaxos.runtime.storage.log_format import read_header
 from multipaxos.runtime.storage.records import SEPARATOR, read_records
 from multipaxos.valkey.errors import FormatError
-from multipaxos.valkey.records import Head, Space, decode_head
+from multipaxos.valkey.records import Head, Keys, Space, decode_head
 
 SQLITE = b"SQLite format 3\0"
 JSON_STATE = b'{"checksum":'
@@ -48,13 +49,13 @@ def inspect(path: Path, as_json: bool) -> None:
     with errors_told(as_json=as_json), reading(path) as reader:
         is_built_in = reader.header.machine in MACHINES
         ending, keys = 0, Counter[int]()
-        heads, used_bytes = dict[str, str](), 0
+        stored, used_bytes = dict[str, str](), 0
         for entries in reader.entries():
             for name, item in entries if is_built_in else ():
                 text = item[0] if isinstance(item, list) and item else item
                 used_bytes += ENTRY_BYTES + len(name or "") + len(str(text))
-                if name and name.endswith("/head") and owner_of(split_name(name)[1], str(text)):
-                    heads[name] = str(text)
+                if name and owner_of(split_name(name)[1], str(text)):
+                    stored[name] = str(text) if name.endswith("/head") else ""
                 is_list = isinstance(item, list)
                 if item is not None and not (is_list and item[1:2] == [HIDDEN]):
                     ending += is_list
@@ -62,7 +63,7 @@ def inspect(path: Path, as_json: bool) -> None:
         facts = {**plain(reader.header), "bytes": reader.bytes_read}
         if is_built_in:
             facts |= {"ending": ending, "databases": dict(sorted(keys.items()))}
-        if valkeys := [*_valkeys(heads, Space.of(facts | {"quota_used_bytes": used_bytes}))]:
+        if valkeys := [*_valkeys(stored, Space.of(facts | {"quota_used_bytes": used_bytes}))]:
             facts["valkeys"] = valkeys
     if as_json:
         click.echo(json.dumps(facts))
@@ -71,12 +72,20 @@ def inspect(path: Path, as_json: bool) -> None:
         click.echo(f"{name:<8}{words}")
 
 
-def _valkeys(heads: dict[str, str], space: Space) -> Iterator[dict[str, Any]]:
-    for name, text in sorted(heads.items()):
+def _valkeys(stored: dict[str, str], space: Space) -> Iterator[dict[str, Any]]:
+    """Describe the Valkeys that have these *stored* keys, of which only heads need a value."""
+    for name in sorted(filter(stored.get, stored)):
         database, key = split_name(name)
+        keys = Keys(owner := owner_of(key, "") or "")
         with suppress(FormatError):
-            head = decode_head(bytes_of(text), key.encode()) or Head()
-            yield {"name": owner_of(key, text), "database": database, **sizes_of(head, space)}
+            head = decode_head(bytes_of(stored[name]), keys.head) or Head()
+            needed = chain(map(keys.part, head.parts.live), map(keys.piece, head.pieces.live))
+            gone = (
+                one for one in map(bytes.decode, needed) if stored_name(database, one) not in stored
+            )
+            missing = next(gone, None)
+            damage = {"damage": f"cannot be loaded: {missing} is missing"} if missing else {}
+            yield {"name": owner, "database": database, **sizes_of(head, space), **damage}
 
 
 def _lines(facts: dict[str, Any]) -> Iterator[tuple[str, str]]:

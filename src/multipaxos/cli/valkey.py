@@ -229,6 +229,7 @@ async def _keep(options: "KeeperOptions", log: "PrintedLog", *, only_checks: boo
     process = KeeperProcess(options, log)
     if launch and only_checks:
         await check_settings(launch)
+        process.log_settings()
         log.note("checked", f"can start version {launch.program.version} of {launch.program.path}")
     else:
         await check_login(options, writes=launch is not None, may_wait=True)

@@ -50,6 +50,9 @@ def sizes_of(head: Head, space: Space) -> dict[str, int | None]:
 def in_words(valkey: Mapping[str, Any]) -> Iterator[str]:
     """Yield a line with the name and the size of a Valkey, and one for each of its keepers."""
     name = valkey["name"] + (f" in database {valkey['database']}" if valkey["database"] else "")
+    if "damage" in valkey:
+        yield f"{name}: {valkey['damage']}"
+        return
     if "log_bytes" not in valkey:
         yield f"{name}: {_size(valkey['bytes'])}; its keys cannot be read now, or by this user"
         return
@@ -70,7 +73,10 @@ def in_words(valkey: Mapping[str, Any]) -> Iterator[str]:
 
 def _read(targets: Targets, keys: Keys, space: Space) -> dict[str, Any]:
     with targets.connect() as store:
-        first, *values = store.get_many(keys.head, *keys.reports)
+        first, note, *values = store.get_many(keys.head, keys.erased, *keys.reports)
+        if note and not first:
+            advice = note.partition(b" ")[2].decode(errors="replace")
+            return {"damage": f"its keys were deleted; {advice}"}
         head = decode_head(first, keys.head) or Head()
         # The head of a dead primary still names it, and so does its report for a few seconds.
         deadline, primary = time.monotonic() + BEAT_SECONDS, head.primary

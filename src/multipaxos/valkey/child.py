@@ -33,6 +33,7 @@ HOW_TO_INSTALL = (
 )
 OWN_DOINGS = (
     "Reading config from stdin",
+    *("oO0OoO0OoO0Oo", "Redis version=", "Configuration loaded", "Server initialized"),
     "WARNING: the new maxmemory value set via CONFIG SET (1) ",
 )
 """Valkey's lines about what the keeper has done itself. They would only puzzle the operator."""

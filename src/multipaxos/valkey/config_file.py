@@ -42,7 +42,7 @@ class Directive(NamedTuple):
 
     def refused(self, reason: str) -> ConfigError:
         """Return the error that names this line."""
-        return ConfigError(f"{self.place}: {reason}")
+        return ConfigError(f"in {self.place}: {reason}")
 
 
 def directives_in(path: Path, *, depth: int) -> Iterator[Directive]:
@@ -59,7 +59,7 @@ def users_in(path: Path) -> Iterator[Directive]:
     for place, line in _lines_of(path):
         name, *arguments = filter(None, re.split("[ \t]", line))
         if name.lower() != "user":
-            raise ConfigError(f"{place}: each line of an aclfile must begin with 'user'")
+            raise ConfigError(f"in {place}: each line of an aclfile must begin with 'user'")
         yield Directive(place, "user", tuple(arguments))
 
 
@@ -103,7 +103,7 @@ def _words(line: str, place: str) -> Iterator[str]:
     text, at = line.encode(errors="surrogateescape"), 0
     while at < len(text):
         if not (found := _WORD.match(text, at)):
-            raise ConfigError(f"{place}: a quotation mark is missing, or a space after one")
+            raise ConfigError(f"in {place}: a quotation mark is missing, or a space after one")
         plain, double, single = found.groups(b"")
         word = plain + _ESCAPE.sub(_unescaped, double) + single.replace(b"\\'", b"'")
         yield word.decode(errors="surrogateescape")

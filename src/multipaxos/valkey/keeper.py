@@ -191,7 +191,10 @@ class Keeper:
     def _way_out(self) -> str:
         if self.port.has_primary:
             return ". If a new snapshot does not help, give it the primary's version and settings"
-        return f". If no keeper can apply the log, skip what fails with: {self._command} --repair"
+        return (
+            ". If no keeper can apply the log, even with the last primary's version and settings, "
+            f"skip what fails with: {self._command} --repair"
+        )
 
     def _why_valkey_not_ready(self) -> str | None:
         if self.has_caught_up or not self._has_valkey:

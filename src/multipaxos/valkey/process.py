@@ -141,6 +141,17 @@ class KeeperProcess:
             await keeper.stored.close()
         self._log.note("stop", "has stopped")
 
+    def log_settings(self) -> None:
+        """Say which settings are overridden, and what is known against this Valkey."""
+        log, launch = self._log, self._options.launch
+        for name, reason in launch.settings.ignored.items() if launch else ():
+            if not (self._tls and name in OBEYED_WITH_TLS):
+                log.note(
+                    "overridden", f"ignores the setting {name}, because {reason}", setting=name
+                )
+        if launch and launch.program.defect:
+            log.alert("defect", launch.program.defect)
+
     async def _listen(self) -> asyncio.Server:
         options = self._options
         if options.metrics is not None:
@@ -162,13 +173,7 @@ class KeeperProcess:
         if launch is not None:
             text += f" and version {launch.program.version} of {launch.program.path}"
         log.note("start", text, address=address, release=release())
-        for name, reason in launch.settings.ignored.items() if launch else ():
-            if not (self._tls and name in OBEYED_WITH_TLS):
-                log.note(
-                    "overridden", f"ignores the setting {name}, because {reason}", setting=name
-                )
-        if launch and launch.program.defect:
-            log.alert("defect", launch.program.defect)
+        self.log_settings()
         if not (self._tls or ip_address(server.sockets[0].getsockname()[0]).is_loopback):
             log.alert("exposed", "takes passwords and data from other hosts without TLS")
         # Each client takes two connections.

@@ -102,7 +102,7 @@ class Replay(ExitStack):
         await valkey.load(RdbFile(self._snapshot, self._size).parts(), size=self._size, offset=0)
         await valkey.apply_up_to(0)
         known, self.skipped, offset, failures = {*self._suspects}, [], 0, 0
-        writes = self._writes()
+        writes = self._writes(int((await valkey.settings("databases"))["databases"]))
         for number, batch in enumerate(iter(lambda: [*islice(writes, BATCH_WRITES)], [])):
             for step in [[write] for write in batch] if number in known else [batch]:
                 stream = b"".join(pack(*words) for one in step for words in one.commands)
@@ -117,7 +117,7 @@ class Replay(ExitStack):
         async with aclosing(await valkey.dump()) as dump:
             return await dump.save(file)
 
-    def _writes(self) -> Iterator[Write]:
+    def _writes(self, databases: int) -> Iterator[Write]:
         reader: Any = hiredis.Reader()
         database, commands = None, []
         self._log.seek(0)
@@ -126,6 +126,9 @@ class Replay(ExitStack):
             while words := reader.gets():
                 commands.append(words)
                 database = words[1] if words[0].upper() == b"SELECT" else database
+                if database and int(database) >= databases:
+                    # Without that SELECT, the next writes would change another database.
+                    raise ValkeyError(f"the log needs more than {int(database)} databases")
                 if commands[0][0].upper() != b"MULTI" or words[0].upper() == b"EXEC":
                     yield Write(database, commands)
                     commands = []

@@ -64,8 +64,10 @@ class Rescue:
         while is_blank(await witness.look()):
             if witness.is_erased:
                 await self._publish()
-            (note,) = await stored.get(stored.keys.erased)
-            if note is None and not witness.is_erased:
+            keys = stored.keys
+            note, head, spare = await stored.get(keys.erased, keys.head, keys.spare)
+            has_lost_head = head is None and spare is not None
+            if note is None and not (witness.is_erased or has_lost_head):
                 break
             advice = (note or self._note).partition(b" ")[2].decode(errors="replace")
             self._tell(

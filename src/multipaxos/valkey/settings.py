@@ -17,6 +17,7 @@ FOREVER_SECONDS = 2_000_000
 """Longer than anything waits. Valkey counts it in milliseconds, which must fit into 32 bits."""
 PING_PERIOD, NO_PINGS = "repl-ping-replica-period", str(FOREVER_SECONDS // 2)
 NEEDED_COMMANDS = ("acl", "auth", "client", "config", "psync", "replconf", "replicaof", "role")
+REFUSED_COMMANDS = ("slaveof", "failover", "shutdown", "migrate")
 PROPAGATED_COMMANDS = """del unlink set pexpireat persist select multi exec ping lpop rpop lmove
     rpoplpush srem zpopmin zpopmax hset hsetex hdel hpexpireat hpersist xclaim xgroup xdel xack
     xtrim xsetid xidmprecord""".split()  # noqa: SIM905 - a list would take a line for each
@@ -199,6 +200,9 @@ def _translated(settings: Settings, directive: Directive) -> Directive:
                 f"multipaxos needs the command {old}. To forbid it to clients, take it from "
                 f"their users, as in 'user default on ... -{old.lower()}'"
             )
+        case "rename-command", old, new if new and old.lower() in REFUSED_COMMANDS:
+            settings.ignored[f"rename-command {old}"] = "that command is refused under any name"
+            return directive._replace(arguments=(old, ""))
         case "rename-command", old, new if old.lower() == "info":
             settings.info_command = new or secrets.token_hex(16)
             return directive._replace(arguments=(old, settings.info_command))

@@ -20,9 +20,13 @@ NOT_SPARED_YET = (
     "upgrade all servers, then run 'multipaxos upgrade finish'"
 )
 
-_KEY = re.compile(r"valkey/([A-Za-z0-9_-]{1,32})/(head|spare|log/[0-9]+|snapshot/[0-9]+)")
-_VALID_HEAD = re.compile(rb'\{"format":[0-9]+,"term":"[0-9a-f]{16}","writes":[0-9]+,')
-_HEAD_CHARACTERS_MAX = 4096
+_KEY = re.compile(r"valkey/([A-Za-z0-9_-]{1,32})/(head|spare|erased|log/[0-9]+|snapshot/[0-9]+)")
+_PROOFS = {
+    "head": re.compile(rb'\{"format":[0-9]+,"term":"[0-9a-f]{16}","writes":[0-9]+,'),
+    "erased": re.compile(rb"[0-9]{20} "),
+}
+"""How a valid head begins, and the note that keepers leave in place of a deleted one."""
+_PROOF_CHARACTERS_MAX = 16 * 1024
 
 
 def owner_of(key: str, entry: Entry) -> str | None:
@@ -59,5 +63,8 @@ class Valkeys(NamedTuple):
         )
 
     def _has_head(self, name: str, time: int) -> bool:
-        text = text_at(time, self.entries.get(f"{PREFIX}{name}/head")) or ""
-        return len(text) <= _HEAD_CHARACTERS_MAX and bool(_VALID_HEAD.match(bytes_of(text)))
+        for key, pattern in _PROOFS.items():
+            text = text_at(time, self.entries.get(f"{PREFIX}{name}/{key}")) or ""
+            if len(text) <= _PROOF_CHARACTERS_MAX and pattern.match(bytes_of(text)):
+                return True
+        return False
