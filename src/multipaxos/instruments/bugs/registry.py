@@ -1,6 +1,7 @@
 """Finds a bug by name, and composes a server class with it."""
 
 from collections.abc import Sequence
+from difflib import get_close_matches
 from importlib import import_module
 from itertools import chain
 
@@ -37,7 +38,11 @@ def find_bug(name: str) -> Bug:
     """Return the bug called *name*. Raises UnknownBugError."""
     bug = BUGS.get(name)
     if bug is None:
-        msg = f"there is no bug called {name!r}; these can be switched on: {', '.join(BUGS)}"
+        names = ", ".join(get_close_matches(name, BUGS) or FOR_BEGINNERS)
+        msg = (
+            f"there is no bug called {name!r}; these can be switched on: {names}, and the others "
+            "that 'multipaxos bugs' lists"
+        )
         raise UnknownBugError(msg)
     return bug
 

@@ -128,8 +128,8 @@ def _tell_harm(page: Page, name: str) -> None:
 def in_words(example: Counterexample) -> str:
     """Describe the shortest run that shows a bug."""
     return (
-        f"{example.steps} steps until {example.breaks} breaks, found after "
-        f"{example.states:,} states"
+        f"{example.steps} step{'s' * (example.steps != 1)} until {example.breaks} breaks, "
+        f"found after {example.states:,} states"
     )
 
 
