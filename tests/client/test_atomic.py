@@ -3,6 +3,7 @@
 import asyncio
 import contextvars
 import inspect
+from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -397,3 +398,43 @@ def test_a_task_lists_large_dicts_at_one_moment() -> None:
             a["x"] = ""
 
     run(main, timeout_seconds=200)
+
+
+def test_an_argument_is_not_used_up_by_the_first_run(store: Value) -> None:
+    """A container is copied, and an iterator is refused."""
+    counts = ReplicatedDict(store, "counts/", type=int)
+
+    @store.atomic
+    def drain(keys: Any) -> None:
+        while keys:
+            counts[key] = counts.get(key := keys.pop(), 0) + 1
+
+    drain(deque("ab"))
+
+    assert counts.copy() == {"a": 1, "b": 1}
+    for keys in (iter("ab"), {"keys": iter("ab")}):
+        with pytest.raises(TypeError, match="not an iterator"):
+            drain(keys)
+
+
+def test_no_field_vanishes_on_its_way_into_another_value(store: Value) -> None:
+    """Nor does one that the type lacks. A plain deletion is allowed."""
+    seats = ReplicatedDict(store, "seats/", type=Sparse)
+    archive = ReplicatedDict(store, "archive/", type=list[Sparse])
+    store.set("seats/a", '{"who":"Ada","new":7}')
+
+    with pytest.raises(ValueError, match="would drop"):
+        store.atomic(lambda: archive.setdefault("all", []).append(seats.pop("a")))()
+    with pytest.raises(ValueError, match="would drop"):
+        seats["b"] = {"who": "Bob", "prize": 1}
+    assert store.atomic(lambda: seats.pop("a"))() == Sparse("Ada")
+
+
+def test_a_change_that_json_hides_gets_a_warning(store: Value) -> None:
+    """Reading such a value gets none."""
+    secrets = ReplicatedDict(store, "secrets/", type=Secret)
+    store.set("secrets/a", '{"word":"old"}')
+    store.atomic(lambda: secrets["a"])()
+
+    with pytest.warns(UserWarning, match="'secrets/a' is lost"):
+        store.atomic(lambda: setattr(secrets["a"], "word", pydantic.SecretStr("new")))()

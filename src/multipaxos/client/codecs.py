@@ -3,7 +3,9 @@
 import json
 import sys
 import warnings
+from collections import UserDict, UserList, deque
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -54,6 +56,9 @@ class Codec:
                     parts += part
         return text
 
+    def check_unchanged(self, key: str, value: Any, text: str) -> None:
+        """Warn if *value*, which was read as *text* and still has the same JSON, was changed."""
+
     def check_fields(self, key: str, text: str) -> None:
         """Raise ValueError if the stored *text* has a field that :meth:`decode` ignores."""
 
@@ -90,8 +95,16 @@ class TypedCodec(Codec):
         read_back = self.decode(key, text)
         # The second comparison fails for a class whose instances are never equal.
         if read_back != value and read_back == self._load(text):
-            warnings.warn(f"this {self._name} comes back from JSON as another value", stacklevel=3)
+            self.check_fields(key, text)
+            warnings.warn(
+                f"the value of {key!r} comes back from JSON as another value", stacklevel=3
+            )
         return text
+
+    @override
+    def check_unchanged(self, key: str, value: Any, text: str) -> None:
+        if value != (stored := self._load(text)) and stored == self._load(text):
+            warnings.warn(f"a change to {key!r} is lost, since JSON does not show it", stacklevel=3)
 
     @override
     def check_fields(self, key: str, text: str) -> None:
@@ -141,18 +154,35 @@ def _dropped(stored: Any, kept: Any, path: str) -> Iterator[tuple[str, Any, str 
 
 
 def is_data(value: object) -> bool:
-    """Tell whether *value* could be stored in a typed dict, unlike a connection or a lock."""
+    """Tell whether *value* is data, unlike a connection. Raises TypeError if it has an iterator."""
+    others: list[object] = []
+
+    def plain(part: Any) -> object:
+        if isinstance(part, deque | UserList | UserDict | SimpleNamespace):
+            return [*part] if isinstance(part, deque) else vars(part)
+        if _is_model(type(part)):
+            others.extend(one for one in vars(part).values() if isinstance(one, Iterator))
+            return None if others else _model_to_json(part)
+        others.append(part)
+        return None
+
     try:
-        _encode(value)
+        msgspec.json.encode(value, enc_hook=plain)
     except (TypeError, ValueError, RecursionError, msgspec.EncodeError):
-        return False
-    return True
+        others.append(value)
+    if any(isinstance(part, Iterator) for part in others):
+        raise TypeError("an atomic function runs several times: pass it a list, not an iterator")
+    return not others
+
+
+def _is_model(kind: type) -> bool:
+    # A program that has a model has imported pydantic, so we need not depend on it.
+    pydantic = sys.modules.get("pydantic")
+    return pydantic is not None and issubclass(kind, pydantic.BaseModel)
 
 
 def _require_model(kind: type) -> None:
-    # A program that has a model has imported pydantic, so we need not depend on it.
-    pydantic = sys.modules.get("pydantic")
-    if pydantic is None or not issubclass(kind, pydantic.BaseModel):
+    if not _is_model(kind):
         raise TypeError(f"{kind.__name__} cannot be stored: use a dataclass or a pydantic model")
 
 

@@ -110,6 +110,7 @@ class Run:
         writes: Texts = dict(self._deleted)
         for key, (value, codec, as_decoded) in self._held.items():
             if as_decoded is not None and codec.dump(value) == as_decoded:
+                codec.check_unchanged(key, value, self._text(key) or "")
                 continue
             text = writes[key] = codec.encode(key, value)
             if origin := self._origins.get(id(value)):
@@ -118,12 +119,24 @@ class Run:
             if may_have_fields and as_decoded is None and key not in self._deleted:
                 self.is_complete &= self._depend_on(key) or assumes_new
                 self._check_fields(key, codec)
+        self._check_moved(writes)
         if writes and self.prefixes:
             raise TypeError(
                 f"an atomic function that writes cannot list or count {min(self.prefixes)!r}: "
                 "list the keys before the call, or keep the count in a key of its own"
             )
         return writes
+
+    def _check_moved(self, writes: Texts) -> None:
+        """Check the fields of each deleted value that has become a part of another one."""
+        for key, (value, codec, _) in self._origins.values():
+            if key in writes and writes[key] is None:
+                try:
+                    self._check_fields(key, codec)
+                except ValueError:
+                    contents = codec.dump(value)[1:-1]
+                    if contents and any(contents in text for text in writes.values() if text):
+                        raise
 
     def _depend_on(self, key: str) -> bool:
         """Note that the run depends on *key*; return whether its value is known."""
