@@ -13,6 +13,7 @@ from typing_extensions import override
 
 from multipaxos import CommandForm, Failure, StateMachine
 from multipaxos.chain.links import RequestID
+from multipaxos.chain.switches import _try_conversion
 from multipaxos.instruments.cli.simulate import simulate
 from multipaxos.machines import find_machine, guard
 from multipaxos.machines.charter import version_command
@@ -209,6 +210,23 @@ def test_a_switch_whose_conversion_fails_is_refused(tmp_path: Any, *, has_master
     cluster.deploy(Mended, "ABC")
     assert cluster.ask("SHOW 1A") == "9.90"
     assert (cluster.switch(), cluster.ask("SHOW 1A")) == (True, 990)
+
+
+def test_a_switch_is_refused_while_a_member_lacks_the_version() -> None:
+    """That member would stop, and as the master it could not try the conversion."""
+    cluster = Deployment()
+    cluster.deploy(InCents, "AB")
+    cluster.run(5)
+
+    assert "C lacks version 2" in str(cluster.ask("MULTIPAXOS RULES SET 0 machine_version 2", "A"))
+
+
+def test_a_conversion_that_returns_nothing_is_refused() -> None:
+    """A machine without keys would lose its whole state."""
+    forgetful = type("Forgetful", (InCents,), {"is_keyed": False, "upgraded": lambda *_: None})
+
+    with pytest.raises(TypeError, match="returns no state"):
+        _try_conversion(forgetful(), 1, "state")
 
 
 def test_a_server_warns_once_of_a_read_that_changes_the_state() -> None:

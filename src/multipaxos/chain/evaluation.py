@@ -147,7 +147,7 @@ class Evaluation(RequestQueue):
         """Return *link* as it is proposed *after* those in flight; None if nothing is left."""
         if not isinstance(link, Updates):
             return link
-        may_convert = not (self.machine.is_built_in or keep_charter(link.updates))
+        may_convert = not (self.newest_machine.is_built_in or keep_charter(link.updates))
         may_convert = may_convert and self.machine.version < self.newest_machine.version
         if not (may_convert or needs_evaluation(link.updates)):
             return link

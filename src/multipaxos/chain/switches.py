@@ -38,5 +38,7 @@ def with_tried_switch(
 
 def _try_conversion(machine: StateMachine, old: int, state: State) -> None:
     converted = machine.upgraded_from(old, state)
-    if machine.is_keyed and not isinstance(converted, Map):
+    if machine.is_keyed and isinstance(state, Map) and not isinstance(converted, Map):
         raise TypeError("the state of a keyed machine must be a Map")
+    if converted is None and state is not None:
+        raise TypeError("it returns no state")

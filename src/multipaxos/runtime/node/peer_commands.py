@@ -14,6 +14,7 @@ from composable_paxos import PeerID
 from multipaxos.chain.links import Refused
 from multipaxos.chain.messages import Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.pipelines import commands_of
 from multipaxos.machines.state_machine import Command, StateMachine, UnknownVersionError
 from multipaxos.runtime.codec.notices import COMMANDS_RELEASE, Form, KnownCommands
@@ -67,6 +68,11 @@ class PeerCommands:
         version = self._replica.machine.version
         for uid in self._replica.peers:
             told = self._told.get(uid, self._own)
+            if _has_version(self._own, request) and not _has_version(told, request):
+                return Refused(
+                    reason=f"the state machine of server {uid} lacks version {request[-1]}: "
+                    f"deploy the same code on all members first, or remove {uid}"
+                )
             # A server that lacks the whole version stops, and so applies nothing wrongly.
             if told is self._own or all(form[0] != version for form in told.forms):
                 continue
@@ -84,6 +90,12 @@ def _forms_of(machine: StateMachine) -> Iterator[Form]:
         for version in range(machine.version, 0, -1):
             for name, form in machine.of_version(version).forms.items():
                 yield version, name, form.arguments_min, form.arguments_max
+
+
+def _has_version(known: KnownCommands, request: Command) -> bool:
+    """Tell whether *request* is a switch to one of the *known* versions."""
+    is_switch = request[:3] == (MULTIPAXOS, "RULES", "SET") and request[-2] == "machine_version"
+    return is_switch and any(str(form[0]) == request[-1] for form in known.forms)
 
 
 def _takes(known: KnownCommands, version: int, command: Command) -> bool:
