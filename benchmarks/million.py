@@ -137,7 +137,10 @@ def main(keys: int, *, own: bool, rewrites: bool) -> None:
         cluster.launch(config.servers, cluster.server_options)
         table = report.table((f"{keys:,} keys", "result"), rows(cluster, keys))
     machine = report.measured_on({Ours.name: Ours.version()})
-    report.publish("own" if own else "size", [table, machine], rewrites=rewrites)
+    if own:
+        report.publish("own", [table, machine], rewrites=rewrites)
+    else:
+        report.publish("size", [table, machine], rewrites=rewrites)
 
 
 if __name__ == "__main__":

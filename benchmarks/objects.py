@@ -221,9 +221,8 @@ def main(seconds: float, runs: int, *, rewrites: bool) -> None:
     loads = [f"{3 * callers} callers{', hot key' * is_hot}" for callers, is_hot in LOADS]
     table = report.table(("calls a second (ratio)", *loads, "longest call"), rows)
     method = f"Each rate is the median of {runs} runs of {seconds:g} s."
-    report.publish(
-        "objects", [table, f"{report.measured_on(versions)}\n{method}"], rewrites=rewrites
-    )
+    paragraphs = [table, f"{report.measured_on(versions)}\n{method}"]
+    report.publish("objects", paragraphs, rewrites=rewrites)
 
 
 if __name__ == "__main__":

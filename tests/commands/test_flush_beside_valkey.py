@@ -64,6 +64,7 @@ def test_flush_spares_the_note_of_a_deletion() -> None:
 def test_old_flush_replays_as_it_ran() -> None:
     """Version 9 has deleted a Valkey."""
     assert Dictionary().of_version(9).apply(Map(STORED), ("FLUSHDB",))[0] == Map()
+    assert not Dictionary().erases_valkey(sized_state_of(Map(STORED)), [("FLUSHDB",)])
 
 
 def test_flush_does_not_visit_the_log() -> None:

@@ -387,7 +387,8 @@ def parts_of(command: Command) -> Parts:
     while count < len(parts) and parts[count][0] in CONDITIONS:
         count += 1
     found = Parts(parts[:count], parts[count:])
-    if len(command) <= LONG_WORDS and sum(map(len, command)) <= _RECENT_CHARACTERS_MAX:
+    is_short = type(command) is not LongRequest and len(command) <= LONG_WORDS
+    if is_short and sum(map(len, command)) <= _RECENT_CHARACTERS_MAX:
         if len(_recent_parts) >= _RECENT_MAX:
             _recent_parts.clear()
         _recent_parts[id(command)] = command, found

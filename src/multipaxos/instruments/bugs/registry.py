@@ -38,11 +38,8 @@ def find_bug(name: str) -> Bug:
     """Return the bug called *name*. Raises UnknownBugError."""
     bug = BUGS.get(name)
     if bug is None:
-        names = ", ".join(get_close_matches(name, BUGS) or FOR_BEGINNERS)
-        msg = (
-            f"there is no bug called {name!r}; these can be switched on: {names}, and the others "
-            "that 'multipaxos bugs' lists"
-        )
+        names = ", ".join(dict.fromkeys([*get_close_matches(name, BUGS), *BUGS]))
+        msg = f"there is no bug called {name!r}; these can be switched on: {names}"
         raise UnknownBugError(msg)
     return bug
 
