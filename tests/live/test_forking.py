@@ -116,7 +116,8 @@ asyncio.run(main())
 
 def test_a_child_of_a_loop_uses_a_loop_of_its_own(cluster: LiveCluster) -> None:
     """The parent's connection goes on, however the child ends."""
-    assert run(CHILD_OF_LOOP, servers=cluster.addresses) == ["2 1"]
+    # With more addresses, the parent could open a second connection, to the master.
+    assert run(CHILD_OF_LOOP, servers=cluster.addresses.split(",")[0]) == ["2 1"]
 
 
 EMBEDDED = """

@@ -27,6 +27,7 @@ A *dry run* measures a request by applying it and discarding the result.
 
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
+from typing import TYPE_CHECKING
 
 from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
@@ -48,7 +49,6 @@ from multipaxos.runtime.node.dates import dated_anew
 from multipaxos.runtime.node.estimates import FREE, Estimate, dry_run, estimate_of
 from multipaxos.runtime.node.long_reads import MAY_BE_LOCAL, LongReads
 from multipaxos.runtime.node.older_chains import ERASES_VALKEY, erases_valkey
-from multipaxos.runtime.node.peer_commands import PeerCommands
 from multipaxos.runtime.node.reserve import with_reserve
 from multipaxos.runtime.node.turns import Turns
 from multipaxos.system.memory import Headroom, memory_bytes
@@ -59,6 +59,10 @@ from multipaxos.thresholds import (
     SHORT_CHARACTERS,
     WORK_UNDER_WAY,
 )
+
+if TYPE_CHECKING:
+    # It needs msgspec, which the lab lacks in a browser.
+    from multipaxos.runtime.node.peer_commands import PeerCommands
 
 CHEAP_WORDS_MAX = 100
 """The most words of a stale read that is answered without a thread."""
