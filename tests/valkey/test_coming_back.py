@@ -283,3 +283,18 @@ def test_evictions_for_our_limit_are_never_logged(world: World) -> None:
     world.run(5)
 
     assert world.load_anew() == keys
+
+
+def test_write_that_is_under_way_at_the_quota_still_gets_the_reserve(world: World) -> None:
+    """The keeper learns from a server's status that it is full, before the write is refused."""
+    primary = world.start()
+    world.quota_mib, world.keys[b"other"] = 4, bytes(3 * MIB)
+    apply = world.apply
+
+    def apply_after_status(*arguments: object) -> object:
+        primary.keeper.stored.is_at_quota = True
+        return apply(*arguments)
+
+    world.apply = apply_after_status
+
+    assert world.write(primary, long="x" * (MIB // 2))

@@ -161,10 +161,10 @@ class StoredLog:
         expected = {self.keys.head: encode_head(old)}
         writes = [*commands, ("SET", self.keys.head, encode_head(new) or b"")]
         try:
-            is_done = await self._transact(expected, writes)
+            is_done = await self._transact_with_reserve(expected, writes)
         except FullError:
             is_vital = old is None or old.term != new.term or not commands
-            is_done = await self._transact_when_full(expected, writes, is_vital=is_vital)
+            is_done = await self._transact_with_spare(expected, writes, is_vital=is_vital)
         # If the condition has failed, an earlier try of this very write may have succeeded.
         if not is_done and await self.head() != new:
             raise FencedError("another keeper has taken over, or the cluster was restored")
@@ -187,14 +187,21 @@ class StoredLog:
         head, *values = await self.get(self.keys.head, *keys)
         return decode_head(head, self.keys.head), values
 
-    async def _transact_when_full(
-        self, expected: dict[bytes, Any], writes: Sequence[Command], *, is_vital: bool
+    async def _transact_with_reserve(
+        self, expected: dict[bytes, Any], writes: Sequence[Command]
     ) -> bool:
-        """Use the reserve, or else the spare key: the cluster refuses only growth."""
+        """Write below the quota if there may be room, and otherwise into the reserve."""
         if not self.is_at_quota:
-            self.is_at_quota = True
             with suppress(FullError):
                 return await self._transact(expected, writes)
+            self.is_at_quota = True
+        expiring = [(*one, *USES_RESERVE) if one[0] == "SET" else one for one in writes]
+        return await self._transact(expected, expiring)
+
+    async def _transact_with_spare(
+        self, expected: dict[bytes, Any], writes: Sequence[Command], *, is_vital: bool
+    ) -> bool:
+        """Shrink the spare key by as much as is added: the cluster refuses only growth."""
         *added, head = (len(one[2]) for one in writes if one[0] == "SET")  # type: ignore[arg-type]
         growth = sum(added) + max(0, head - len(expected[self.keys.head] or b"")) + 3
         self.spare_bytes = len((await self.get(self.keys.spare))[0] or b"")
@@ -206,8 +213,6 @@ class StoredLog:
         return is_done
 
     async def _transact(self, expected: dict[bytes, Any], commands: Sequence[Command]) -> bool:
-        if self.is_at_quota:
-            commands = [(*one, *USES_RESERVE) if one[0] == "SET" else one for one in commands]
         results = await self._ask(
             lambda store, limit: store.transaction(expected, *commands, timeout_seconds=limit)
         )
