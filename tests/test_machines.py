@@ -7,7 +7,7 @@ from typing_extensions import override
 
 from multipaxos.machines import UnknownMachineError, find_machine
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register

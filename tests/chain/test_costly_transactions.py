@@ -4,7 +4,7 @@ import pytest
 from immutables import Map
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace.allowances import TOO_MANY_TOGETHER
 from multipaxos.machines.pipelines import pack_transaction
 

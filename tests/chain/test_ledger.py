@@ -36,7 +36,7 @@ from multipaxos.chain.links import (
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Charter, Rules
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace.databases import Flushed
 from multipaxos.machines.keyspace.quota import ROUTINE_CHARACTERS
 from multipaxos.machines.pipelines import pack

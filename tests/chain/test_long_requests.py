@@ -15,7 +15,7 @@ from multipaxos.chain.messages import Decided, Forward
 from multipaxos.machines import pieces, pipelines, state_machine
 from multipaxos.machines.collections import tree
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.pipelines import LongRequest, measured, pack, pack_transaction
 from multipaxos.runtime.codec import decode_envelope, text

@@ -9,7 +9,9 @@ from typing_extensions import override
 from multipaxos.machines.commands.lifetimes import TOO_MUCH_TO_WATCH
 from multipaxos.machines.commands.publishing import messages_in
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import NO_READS, Pipelined, apply_within, inner
+from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.pipelined import Pipelined, inner
+from multipaxos.machines.execution.running import NO_READS
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.json_values import fingerprint, result_from_plain, result_to_plain
 from multipaxos.machines.keyspace.quota import sized_state_of

@@ -14,7 +14,8 @@ from multipaxos.chain.ledger import Effect, apply_link
 from multipaxos.chain.links import Chosen, Snapshot, Update
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import Rules
-from multipaxos.machines.execution import Pipelined, apply_within
+from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace.quota import (
     ENTRY_BYTES,
     MIB,

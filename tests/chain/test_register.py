@@ -9,7 +9,7 @@ from tests.chain.support import FOUNDERS, FOUNDING, Hand, link_of, request, stor
 from multipaxos.chain.links import Snapshot, Update
 from multipaxos.machines.charter import begin_command
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.register import FirstRegister, Register
 from multipaxos.machines.state_machine import (
     Command,

@@ -9,12 +9,13 @@ from typing import Any
 import pytest
 
 from multipaxos.machines import find_machine
-from multipaxos.machines.execution import apply_within, in_database
+from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.arguments import in_database
 from multipaxos.machines.keyspace.additions import Additions, split_additions, with_additions
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB, is_over_quota, sized_state_of
 from multipaxos.machines.keyspace.work import HELD_BYTES_MAX, WORK_MAX
 from multipaxos.machines.pipelines import pack, pack_conditional
-from multipaxos.machines.state_machine import SEVENTH_VERSION, SIXTH_VERSION, Command, Result
+from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.texts import value_of
 from multipaxos.runtime.node.estimates import dry_run
 from multipaxos.runtime.node.reserve import with_reserve
@@ -33,7 +34,7 @@ def commands_in(line: str) -> list[Command]:
 class Store:
     """A state under a quota of 1 MiB."""
 
-    def __init__(self, version: int = SEVENTH_VERSION) -> None:
+    def __init__(self, version: int = 7) -> None:
         self.machine = MACHINE.of_version(version)
         self.tally = sized_state_of(self.machine.initial())
 
@@ -59,7 +60,7 @@ class Store:
         self.apply(("SET", "pad", "x" * missing), quota_mib=0)
 
 
-def with_tasks(size: int, version: int = SEVENTH_VERSION) -> Store:
+def with_tasks(size: int, version: int = 7) -> Store:
     """Return a store of that *size* with a queue, a schedule, and the record of a taken task."""
     store = Store(version)
     assert store.takes("RPUSH queue a b; ZADD due 1 c 2 d; HSET records e task; SADD taken e f")
@@ -112,7 +113,7 @@ def test_a_request_gets_its_part_of_the_reserve(line: str, reserve: int) -> None
         today.tally.bytes = highest - reserve + reserve * 64 * MIB // RESERVE + beyond
         assert today.takes(line) == (not beyond)
     if not any(one[0].startswith("X") for one in commands_in(line)):  # It has no streams.
-        assert with_tasks(highest, SIXTH_VERSION).takes(line) == (reserve == NONE)
+        assert with_tasks(highest, 6).takes(line) == (reserve == NONE)
 
 
 CELERY = '{"headers": {"retries": %d, "root_id": "a", "parent_id": %s}}'
@@ -197,7 +198,7 @@ def test_a_job_queue_has_room_for_the_tasks_that_it_has_and_none_for_new_ones(
     ]
     request = in_database(MACHINE, pack_conditional([], commands), database)
 
-    def fits(size: int, version: int = SEVENTH_VERSION) -> bool:
+    def fits(size: int, version: int = 7) -> bool:
         store = Store(version)
         store.apply(in_database(MACHINE, pack_conditional([], commands_in(STARTED)), database))
         store.tally.bytes = size
@@ -245,7 +246,7 @@ def test_today_the_machine_grants_only_what_a_request_states() -> None:
     assert takes(with_additions(("SET", "key", LONG), Additions(reserve=1000)))
 
 
-@pytest.mark.parametrize("version", [SEVENTH_VERSION, MACHINE.version])
+@pytest.mark.parametrize("version", [7, MACHINE.version])
 def test_a_push_gains_nothing_from_a_pop_in_the_same_pipeline(version: int) -> None:
     """They may be different clients'."""
     store = with_tasks(MIB, version)

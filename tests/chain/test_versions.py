@@ -7,7 +7,7 @@ from tests.chain.support import CHARTER, FOUNDING, Hand, link_of, request, store
 from typing_extensions import override
 
 from multipaxos.chain.links import Snapshot, Update
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.state_machine import (
     Command,

@@ -8,7 +8,8 @@ from immutables import Map
 
 from multipaxos.machines import pipelines
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
-from multipaxos.machines.execution import TOO_INTRICATE, Pipelined, walk
+from multipaxos.machines.execution.pipelined import Pipelined
+from multipaxos.machines.execution.walks import TOO_INTRICATE, walk
 from multipaxos.machines.keyspace.steps import KEYS_TOGETHER, ScanOrder, in_order
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.machines.texts.sizes import TOO_LONG
@@ -67,7 +68,7 @@ def test_a_stepwise_read_equals_a_read_at_once(command: Command) -> None:
 
 def test_the_results_of_many_stepwise_reads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """A transaction may ask for all keys thousands of times."""
-    monkeypatch.setattr("multipaxos.machines.execution.REPLY_CHARACTERS_MAX", 1000)
+    monkeypatch.setattr("multipaxos.machines.execution.walks.REPLY_CHARACTERS_MAX", 1000)
 
     assert read(pipelines.pack([("KEYS", "*")] * 1000, reads=True)) == TOO_LONG
 

@@ -7,12 +7,13 @@ from tests.chain.support import CHARTER, Hand, link_of, request, stored
 
 from multipaxos.chain.links import NewMaster, Snapshot, Update
 from multipaxos.chain.settings import Settings
-from multipaxos.machines import charter, execution, requests, state_machine
+from multipaxos.machines import charter, requests, state_machine
 from multipaxos.machines.collections import kinds, tree
 from multipaxos.machines.commands import all_keys, numbers, selections, sorted_sets, strings
 from multipaxos.machines.declaring import syntax
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution import running
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace import allowances, page_store, pages, work
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
@@ -81,9 +82,9 @@ def test_no_server_setting_affects_the_state() -> None:
         (work, "BRIEF_WORK", 150_000_000),
         (work, "HELD_BYTES_MAX", 512 * 2**20),
         (work, "OBJECT_BYTES", 100),
-        (execution, "BUILT_BYTES_MAX", 300_000_000),
-        (execution, "MEASURED_TOGETHER", 16),
-        (execution, "SERIES_COMMANDS_MAX", 16 * 1024),
+        (running, "BUILT_BYTES_MAX", 300_000_000),
+        (running, "MEASURED_TOGETHER", 16),
+        (running, "SERIES_COMMANDS_MAX", 16 * 1024),
         (allowances, "WORK_OF_LONGEST", 15_000_000_000),
         (allowances, "PAID_CHARACTERS", 64 * 1024),
         (work, "KEY_WORK", 600),

@@ -37,7 +37,7 @@ from multipaxos.front_end.commands.request_reader import RequestReader
 from multipaxos.front_end.requests.errors import not_done
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member
 from multipaxos.machines.charter import Rules as ChainRules
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.pipelines import TOGETHER
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine, changes_of

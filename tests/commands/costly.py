@@ -23,7 +23,8 @@ from multipaxos.instruments.simulation.workloads.redis.declared import (
 )
 from multipaxos.machines.declaring.syntax import Syntax
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import command_from, run
+from multipaxos.machines.execution.arguments import command_from
+from multipaxos.machines.execution.running import run
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.keyspace import WRONG_TYPE
 from multipaxos.machines.keyspace.quota import SizedState, sized_state_of

@@ -16,20 +16,18 @@ from tests.commands.ways import Store
 
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules, amend
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace.entries import TIED
 from multipaxos.machines.keyspace.lock_records import record_text
 from multipaxos.machines.keyspace.quota import MIB, is_over_quota
 from multipaxos.machines.pipelines import MALFORMED
 from multipaxos.machines.register import Register
-from multipaxos.machines.state_machine import SEVENTH_VERSION, Failure, digest_after
+from multipaxos.machines.state_machine import Failure, digest_after
 
 LETTER, DIGIT, UNASSIGNED = "\xe9", "\u0663", "\U000e0080"
 
 
-@pytest.mark.parametrize(
-    "version, is_alike", [(Dictionary.version, True), (SEVENTH_VERSION, False)]
-)
+@pytest.mark.parametrize("version, is_alike", [(Dictionary.version, True), (7, False)])
 def test_the_reserve_knows_only_ascii_letters(version: int, is_alike: bool) -> None:
     """A result of taskiq has the word ``is_err``."""
     store = FullStore(version)
@@ -40,9 +38,7 @@ def test_the_reserve_knows_only_ascii_letters(version: int, is_alike: bool) -> N
     assert (is_over_quota(results[0]) == is_over_quota(results[1])) == is_alike
 
 
-@pytest.mark.parametrize(
-    "version, is_taken", [(Dictionary.version, False), (SEVENTH_VERSION, True)]
-)
+@pytest.mark.parametrize("version, is_taken", [(Dictionary.version, False), (7, True)])
 def test_the_record_of_a_free_lock_has_only_ascii_digits(version: int, is_taken: bool) -> None:
     """Any other text is that of somebody's hold."""
     lock = "LOCK", "a", "line", "line/x:1", "mine", "9000"
@@ -63,7 +59,7 @@ def test_the_record_of_a_free_lock_has_only_ascii_digits(version: int, is_taken:
 )
 def test_a_digest_escapes_all_that_is_not_ascii(state: Any, digested: str) -> None:
     """Version 7 left the characters that its Python could print."""
-    seventh, printed = Register().of_version(SEVENTH_VERSION), digested.replace(r"\xe9", LETTER)
+    seventh, printed = Register().of_version(7), digested.replace(r"\xe9", LETTER)
 
     assert digest_after(0, state, ("a",), Register()) == crc32(digested.encode())
     assert digest_after(0, state, ("a",), seventh) == crc32(printed.encode())

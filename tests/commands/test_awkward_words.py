@@ -11,12 +11,12 @@ from multipaxos.instruments.simulation.workloads.redis.declared import Drawing
 from multipaxos.machines.declaring.syntax import SYNTAX
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyed import COMMANDS
-from multipaxos.machines.state_machine import SEVENTH_VERSION, Command, Failure
+from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts import text_of
 
 LOOKALIKES = str.maketrans("IS", "\u0131\u017f")
 """Unicode's capitals of these two letters are ASCII."""
-SEVENTH = Dictionary().of_version(SEVENTH_VERSION)
+SEVENTH = Dictionary().of_version(7)
 
 
 def replies_to(lines: str) -> list[Any]:

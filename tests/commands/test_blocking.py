@@ -5,7 +5,8 @@ import pytest
 from multipaxos.machines.commands.publishing import messages_in, touched_by
 from multipaxos.machines.commands.waits import Wait, undoing, wait_of
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined, apply_within
+from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace.quota import sized_state_of
 from multipaxos.machines.pipelines import pack, pack_transaction
 from multipaxos.machines.requests import TAKEN_BYTES_MAX, is_kept_as_taken

@@ -13,8 +13,10 @@ from tests.commands.large import fillings_of, words_of
 from tests.servers.cluster import Cluster
 from tests.servers.proxy import Front
 
-from multipaxos.machines import execution, keyed
-from multipaxos.machines.execution import Pipelined, apply_within
+from multipaxos.machines import keyed
+from multipaxos.machines.execution import pipelined, running, walks
+from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyed import CLEARING, COMMANDS
 from multipaxos.machines.keyspace import work
 from multipaxos.machines.keyspace.keyspace import Keyspace
@@ -103,8 +105,8 @@ def test_a_write_beyond_the_bound_changes_nothing(
     request = store if is_alone else pack_conditional([], [("INCR", "n"), store])
     spent, outcomes = after(store).spent, []
     for bound in (spent, spent - 1):
-        monkeypatch.setattr(execution, "BRIEF_WORK", spent // 2)
-        monkeypatch.setattr(execution, "WORK_MAX", bound)
+        monkeypatch.setattr(running, "BRIEF_WORK", spent // 2)
+        monkeypatch.setattr(running, "WORK_MAX", bound)
         monkeypatch.setattr(work.Meter, "work_max", bound)
 
         state, result, _, _ = apply_within(0, Pipelined(MACHINE), filled(), request, 0)
@@ -159,9 +161,10 @@ FIELDS = [word for number in range(500) for word in (f"field{number:03}", str(nu
 @pytest.fixture
 def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let a read of all FIELDS be too long to be brief, and too costly for a write."""
-    for module in (execution, keyed):
+    for module in (running, walks, keyed):
         monkeypatch.setattr(module, "BRIEF_WORK", 2 * work.WORK_BETWEEN_CHECKS)
-    monkeypatch.setattr(execution, "WORK_MAX", 3 * work.WORK_BETWEEN_CHECKS)
+    for module in (running, pipelined):
+        monkeypatch.setattr(module, "WORK_MAX", 3 * work.WORK_BETWEEN_CHECKS)
 
 
 def finished(cluster: Cluster, client: Any, count: int) -> list[Any]:

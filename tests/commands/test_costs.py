@@ -20,13 +20,14 @@ from tests.commands.costly import (
     together,
 )
 
-from multipaxos.machines import execution
 from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX, Set
-from multipaxos.machines.execution import Pipelined, apply_within
+from multipaxos.machines.execution import running
+from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace import allowances, work
 from multipaxos.machines.pipelines import pack_conditional
-from multipaxos.machines.state_machine import SIXTH_VERSION, Command, Failure
+from multipaxos.machines.state_machine import Command, Failure
 
 CALLS_PER_WORD = 100
 UNITS_PER_CALL = 25
@@ -60,7 +61,7 @@ def test_a_command_pays_for_its_work_as_it_goes(name: str) -> None:
             ):  # So its server can move it to the background.
                 keys = MACHINE.keyspace_of(filled().state, filled())
                 with pytest.raises(work.AbandonedError):
-                    work.abandoning(lambda: True).run(execution.run, MACHINE, keys, request)
+                    work.abandoning(lambda: True).run(running.run, MACHINE, keys, request)
 
 
 def assert_paid(cost: Cost, words: Sized, *, freed_bytes: int) -> None:
@@ -86,22 +87,20 @@ def test_commands_that_their_server_abandons_have_no_result() -> None:
 def test_removing_long_text_that_is_not_ascii_can_be_abandoned(command: Command) -> None:
     """It must be encoded to be measured. That is free of charge, but may need the background."""
     keys = MACHINE.keyspace_of(filled().state, filled())
-    execution.run(MACHINE, keys, ("SET", "k", "é" * 1000))
+    running.run(MACHINE, keys, ("SET", "k", "é" * 1000))
 
     with pytest.raises(work.AbandonedError):
-        work.abandoning(lambda: True).run(execution.run, MACHINE, keys, command)
+        work.abandoning(lambda: True).run(running.run, MACHINE, keys, command)
 
 
 def test_a_reply_that_was_paid_ahead_can_be_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its server would otherwise finish it as a trial, and again in the same turn."""
     keys, converted = MACHINE.keyspace_of(filled().state, filled()), []
-    execution.run(MACHINE, keys, ("SADD", "k", *map(str, range(2000))))
+    running.run(MACHINE, keys, ("SADD", "k", *map(str, range(2000))))
     monkeypatch.setattr(Set, "_item", converted.append)
 
     with pytest.raises(work.AbandonedError):
-        work.abandoning(lambda: bool(converted)).run(
-            execution.run, MACHINE, keys, ("SMEMBERS", "k")
-        )
+        work.abandoning(lambda: bool(converted)).run(running.run, MACHINE, keys, ("SMEMBERS", "k"))
 
     assert len(converted) < 1000
 
@@ -113,7 +112,7 @@ def test_long_elements_are_not_joined_on_their_way_to_their_leaves(name: str, co
     keys = MACHINE.keyspace_of(filled().state, filled())
     start_tracing()
     try:
-        added = execution.run(MACHINE, keys, (name, "k", *elements))
+        added = running.run(MACHINE, keys, (name, "k", *elements))
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -148,8 +147,8 @@ def test_a_long_request_builds_no_more_than_a_short_one(
 ) -> None:
     """The machine itself stops it, so it also cannot end a server that applies or replays it."""
     request, state = padded(*texts), filled()
-    monkeypatch.setattr(execution, "BUILT_BYTES_MAX", SMALL.size)
-    monkeypatch.setattr(execution, "BRIEF_WORK", work.WORK_BETWEEN_CHECKS)
+    monkeypatch.setattr(running, "BUILT_BYTES_MAX", SMALL.size)
+    monkeypatch.setattr(running, "BRIEF_WORK", work.WORK_BETWEEN_CHECKS)
 
     start_tracing()
     after, result, _, _ = apply_within(0, Pipelined(MACHINE), state, request, 0)
@@ -157,18 +156,18 @@ def test_a_long_request_builds_no_more_than_a_short_one(
     tracemalloc.stop()
 
     assert (after.state, result) == (state.state, work.TOO_COSTLY)
-    assert peak < 3 * execution.BYTES_PER_CHARACTER * sum(map(len, request))
+    assert peak < 3 * running.BYTES_PER_CHARACTER * sum(map(len, request))
 
 
 def test_version_6_copies_for_free_as_its_release_does(monkeypatch: pytest.MonkeyPatch) -> None:
     """All servers of a chain must refuse the same requests."""
-    monkeypatch.setattr(execution, "BUILT_BYTES_MAX", 0)
+    monkeypatch.setattr(running, "BUILT_BYTES_MAX", 0)
     monkeypatch.setattr(allowances, "CHARGE_MAX", 20 * work.PAGE_WORK)
     monkeypatch.setattr(allowances, "work_allowed", lambda _: allowances.WORK_OF_LONGEST)
     request = padded("COPY text #", "COPY r:several l#")
 
     for machine, is_done in (
-        (MACHINE.of_version(SIXTH_VERSION), True),
+        (MACHINE.of_version(6), True),
         (MACHINE.of_version(7), False),
     ):
         _, result, _, _ = apply_within(0, Pipelined(machine), filled(), request, 0)
@@ -182,7 +181,7 @@ def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
     pushes = (as_command((b"RPUSH", key, byte * ELEMENT_BYTES_MAX)) for key in (b"a", b"b"))
     keys = MACHINE.keyspace_of(MACHINE.apply_all(MACHINE.initial(), pushes)[0])
 
-    assert isinstance(execution.run(MACHINE, keys, ("RPOPLPUSH", "a", "b")), str)
+    assert isinstance(running.run(MACHINE, keys, ("RPOPLPUSH", "a", "b")), str)
 
 
 @pytest.mark.uncounted

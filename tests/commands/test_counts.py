@@ -4,7 +4,7 @@ import pytest
 from immutables import Map
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import sized_state_after
+from multipaxos.machines.execution.applying import sized_state_after
 from multipaxos.machines.keyspace.entries import TIED, Entry, Expiry
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.keyspace.lock_records import HELD

@@ -12,7 +12,8 @@ from multipaxos.chain.links import Snapshot
 from multipaxos.machines import workspace
 from multipaxos.machines.commands.waits import undoing
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined, apply_within
+from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace import page_store, work
 from multipaxos.machines.keyspace.databases import entries_of, stored_name, tagged
 from multipaxos.machines.keyspace.flat import StateBuilder, changed_pages, entry_count, flat

@@ -9,7 +9,8 @@ from typing_extensions import override
 
 from multipaxos.machines.declaring.syntax import SYNTAX
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined, command_from
+from multipaxos.machines.execution.arguments import command_from
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.register import FirstRegister

@@ -7,10 +7,9 @@ from tests.commands.lines import replies_to
 
 from multipaxos.machines.commands import bitmaps, encodings, geo, hyperloglogs
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.state_machine import SEVENTH_VERSION
 
 KEYS = "SADD s 10 -3 9 100; SADD t 9 2 10; ZADD z 3 a 1 b 2 c"
-SEVENTH = Dictionary().of_version(SEVENTH_VERSION)
+SEVENTH = Dictionary().of_version(7)
 
 
 @pytest.mark.parametrize(

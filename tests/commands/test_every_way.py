@@ -24,9 +24,10 @@ from multipaxos.instruments.simulation.workloads.redis.declared import (
     Words,
     fillings_for,
 )
-from multipaxos.machines import execution
 from multipaxos.machines.commands import waits
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.execution import pipelined, running
+from multipaxos.machines.execution.arguments import in_database
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.databases import (
     DATABASES,
@@ -232,9 +233,9 @@ def test_a_refused_unit_leaves_nothing(
     """Whatever its other commands did before the one that was too much."""
     drawing = Drawing(Random(cause), {name: one for name, one in SERVED.items() if not one.clears})
     store = started(monkeypatch, drawing.now)
-    for limited in (execution, settlement) if "costly" in cause else ():
+    for limited in (running, pipelined, settlement) if "costly" in cause else ():
         monkeypatch.setattr(limited, "WORK_MAX", MIB)
-        monkeypatch.setattr(execution, "BRIEF_WORK", MIB // 2)
+        monkeypatch.setattr(running, "BRIEF_WORK", MIB // 2)
 
     for _ in range(3):
         group = [(b"INCR", b"n"), *(drawing.command() for _ in range(4)), *TOO_MUCH[cause]]
@@ -370,7 +371,7 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         command = machine.dated(tuple(map(text_of, drawing.command(name))), drawing.now)
         keys = machine.keyspace_of(state, tally)
 
-        result = execution.run(machine, keys, command)
+        result = running.run(machine, keys, command)
 
         after = machine.state_after(state, keys)
         new = flat(after)
@@ -407,7 +408,7 @@ def test_a_command_does_the_same_in_every_database(name: str) -> None:
         )
         both, there = (
             with_databases(state, {number: state}),
-            execution.in_database(machine, command, number),
+            in_database(machine, command, number),
         )
         other = expected if name == "FLUSHALL" else state
 

@@ -8,7 +8,9 @@ from tests.commands.test_databases import HELD, ask, client_in, state_of
 from tests.servers.cluster import Cluster
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined, apply_within, flushed_by
+from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.flushes import flushed_by
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace.quota import sized_state_of
 from multipaxos.machines.pipelines import pack
 from multipaxos.valkey.records import Head, encode_head

@@ -22,7 +22,7 @@ from multipaxos.embedding.local_watch import _current
 from multipaxos.machines import find_machine
 from multipaxos.machines.collections.kinds import Hash, List, Set, SortedSet
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import apply_within
+from multipaxos.machines.execution.applying import apply_within
 from multipaxos.machines.json_values import thaw
 from multipaxos.machines.keyspace import allowances
 from multipaxos.machines.keyspace.allowances import TOO_MANY_ELEMENTS

@@ -5,7 +5,8 @@ from immutables import Map
 
 from multipaxos.machines import pieces
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined, apply_within
+from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace.quota import sized_state_of
 from multipaxos.machines.keyspace.work import TOO_COSTLY, Meter
 

@@ -9,7 +9,7 @@ from tests.commands.test_pages import assert_no_page_is_lost, small_pages
 from tests.servers.cluster import Cluster
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyed import IN_SERIES
 from multipaxos.machines.keyspace.keyspace import Keyspace
 from multipaxos.machines.pipelines import pack_conditional

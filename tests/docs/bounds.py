@@ -44,7 +44,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         "Watched keys per connection: <front_end.commands.transactions.WATCHED_KEYS_MAX>.",
         (
-            "What a transaction builds beyond its own size: <machines.execution.BUILT_BYTES_MAX> "
+            "What a transaction builds beyond its own size: "
+            "<machines.execution.running.BUILT_BYTES_MAX> "
             "bytes. What one command of a write holds: <machines.keyspace.work.HELD_BYTES_MAX> "
             "bytes. A write's [work](quota.md#costly-commands) is limited too."
         ),

@@ -18,7 +18,8 @@ from multipaxos.machines.collections.tree import Tree
 from multipaxos.machines.commands.waits import BLOCKING
 from multipaxos.machines.declaring.declarations import Declaration, finished
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import apply_within, command_from
+from multipaxos.machines.execution.applying import apply_within
+from multipaxos.machines.execution.arguments import command_from
 from multipaxos.machines.internal_errors import INTERNAL_ERROR, OUR_BUG, not_contained
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.pipelines import effects_of, pack, pack_conditional

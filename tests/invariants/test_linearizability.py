@@ -22,7 +22,7 @@ from multipaxos.instruments.invariants.linearizability.stepping import fits
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.declaring.syntax import NO_INTEGER
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, State, StateMachine, apply_safely

@@ -350,7 +350,8 @@ def test_the_commands_of_a_link_that_flushes_are_not_read_again(
     effect = apply_link(before, 1, link, machine=machine, sessions_max=9)
 
     with monkeypatch.context() as patch:
-        patch.delattr("multipaxos.machines.execution.commands_of")
+        for module in ("flushes", "pipelined"):
+            patch.delattr(f"multipaxos.machines.execution.{module}.commands_of")
         log.take(*effect.changes)
 
     assert values_after(log, 0) == [None, "1"]

@@ -32,7 +32,7 @@ from multipaxos.front_end.port.info import Info, info_text
 from multipaxos.front_end.port.replies import role_reply, welcome
 from multipaxos.front_end.role import Role
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import (

@@ -17,7 +17,7 @@ from multipaxos.chain.switches import _try_conversion
 from multipaxos.instruments.cli.simulate import simulate
 from multipaxos.machines import find_machine, guard
 from multipaxos.machines.charter import version_command
-from multipaxos.machines.execution import apply_within
+from multipaxos.machines.execution.applying import apply_within
 from multipaxos.machines.keyspace import quota
 from multipaxos.runtime.options import ServerOptions
 

@@ -7,7 +7,7 @@ from tests.servers.held import HeldServer
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
 from multipaxos.front_end.commands.resp import LOST
 from multipaxos.machines import pipelines
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.pipelines import PIPELINE_CHARACTERS_MAX, PIPELINE_COMMANDS_MAX
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure

@@ -150,7 +150,7 @@ def test_costly_commands_of_different_clients_are_neither_coalesced_nor_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """However much each costs: a client cannot divide a single command."""
-    for name in ("BRIEF_WORK", "WORK_MAX"):
+    for name in ("running.BRIEF_WORK", "running.WORK_MAX", "pipelined.WORK_MAX"):
         monkeypatch.setattr(f"multipaxos.machines.execution.{name}", 1000)
     requests, reactor = serving()
     outcomes_of(requests, reactor, f"SET k {'x' * 300_000}")

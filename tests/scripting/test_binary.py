@@ -8,7 +8,7 @@ from tests.servers.cluster import Cluster
 
 from multipaxos.configuration.limits import VALUE_BYTES_MAX
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import command_from
+from multipaxos.machines.execution.arguments import command_from
 from multipaxos.machines.keyspace.entries import by_key
 from multipaxos.machines.register import Register
 from multipaxos.machines.texts import text_of, value_of

@@ -10,7 +10,8 @@ from tests.servers.cluster import Cluster
 from tests.servers.scripts import LocalThreads
 
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined, command_from
+from multipaxos.machines.execution.arguments import command_from
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.pipelines import effects_of, pack_transaction, parts_of
 from multipaxos.runtime.node import background

@@ -37,9 +37,9 @@ from multipaxos.instruments.simulation.workloads.redis.thresholds import (
     draw_thresholds,
 )
 from multipaxos.instruments.simulation.workloads.redis.visits import MIXES, WAYS, Visit
-from multipaxos.machines import execution
 from multipaxos.machines.collections import tree
 from multipaxos.machines.commands.waits import Want
+from multipaxos.machines.execution import running
 from multipaxos.machines.keyed import COMMANDS, KeyedMachine
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.proxy.feed import Feed
@@ -177,7 +177,12 @@ def fail(*_: object) -> None:
 
 
 MISTAKES: dict[str, tuple[Callable[[], Any], str, int, str]] = {
-    "half a transaction": (instead(execution, "_results", stop_halfway), "scripts", 1, "I(9|11) "),
+    "half a transaction": (
+        instead(running, "pipeline_result", stop_halfway),
+        "scripts",
+        1,
+        "I(9|11) ",
+    ),
     "always the same page": (
         instead(tree, "bisect_right", first_page_by_name),
         "collections",

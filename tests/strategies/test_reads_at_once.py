@@ -12,7 +12,7 @@ from composable_paxos import Prepare, ProposalID
 from multipaxos.chain.effects import Applied, Changes, Outbox
 from multipaxos.chain.links import DecidedLink
 from multipaxos.instruments.simulation.random_run import RandomRun, RunPlan
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import PATIENCE_SECONDS, SLOW_SECONDS, Driver

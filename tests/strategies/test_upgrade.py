@@ -13,7 +13,7 @@ from multipaxos.chain.messages import RELEASE, IAmAt, WhereAreYou
 from multipaxos.chain.settings import Settings
 from multipaxos.composition import compose, strategy_names
 from multipaxos.machines.charter import Charter, Member, Rules, amend, quota_mib_of
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.state_machine import Failure
 

@@ -9,7 +9,6 @@ from tests.servers.cluster import Cluster
 from tests.waiting.test_pops import waiting
 
 from multipaxos.machines.commands.waits import SEEN_MILLISECONDS
-from multipaxos.machines.state_machine import SIXTH_VERSION
 
 CREATE = "XGROUP CREATE s g $ MKSTREAM"
 
@@ -141,6 +140,6 @@ def test_streams_wait_for_the_end_of_an_upgrade() -> None:
     """The error says so at once, also to a reader that would wait for ever."""
     lines = "XADD s * a 1", "XREAD BLOCK 0 STREAMS s $", as_consumer("ann"), "XINFO STREAM s FULL"
 
-    replies = Store(version=SIXTH_VERSION).send([(*one.encode().split(),) for one in lines])
+    replies = Store(version=6).send([(*one.encode().split(),) for one in lines])
 
     assert all("until the cluster has switched to version 7" in reply for reply in replies), replies

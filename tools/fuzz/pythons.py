@@ -15,7 +15,8 @@ from tools.fuzz.words import LOOKALIKES, NEW_CHARACTERS
 
 from multipaxos.instruments.simulation.workloads.redis.declared import NOW_MILLISECONDS
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined, command_from, in_database
+from multipaxos.machines.execution.arguments import command_from, in_database
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.lock_records import record_text
 from multipaxos.machines.keyspace.quota import MIB

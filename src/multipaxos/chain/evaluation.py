@@ -39,7 +39,7 @@ from multipaxos.chain.proxy_sessions import (
 from multipaxos.chain.request_queue import RequestQueue
 from multipaxos.chain.switches import with_tried_switch
 from multipaxos.chain.watches import IsUnwritten, WriteHistory, with_verdicts
-from multipaxos.machines.execution import Application
+from multipaxos.machines.execution.applying import Application
 from multipaxos.machines.pieces import Measured
 from multipaxos.machines.requests import (
     is_evaluated,

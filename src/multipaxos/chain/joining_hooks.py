@@ -18,7 +18,7 @@ from multipaxos.chain.messages import (
 from multipaxos.chain.request_queue import RequestQueue
 from multipaxos.chain.succession import Successor, origin_of_copy, successor_of
 from multipaxos.machines.charter import QUOTA_MIB_DEFAULT, Rules, version_of_machine
-from multipaxos.machines.state_machine import THIRD_VERSION
+from multipaxos.machines.version_gates import Since
 
 
 class JoiningHooks(RequestQueue):
@@ -115,7 +115,7 @@ class JoiningHooks(RequestQueue):
 
     def version_known_in(self, release: int) -> int:
         """Return the newest version of a built-in machine that servers of *release* have."""
-        return min(self.newest_machine.version, max(release, THIRD_VERSION - 1))
+        return min(self.newest_machine.version, max(release, Since.TRANSACTIONS))
 
     def begin_life(self) -> None:
         """Stop being memoryless: this server votes, or knows the chain."""

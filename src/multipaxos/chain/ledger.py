@@ -27,13 +27,9 @@ from multipaxos.chain.proxy_sessions import (
     ProxySessions,
 )
 from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
-from multipaxos.machines.execution import (
-    Application,
-    apply_within,
-    cleared_by,
-    flushed_by,
-    for_brief_reads,
-)
+from multipaxos.machines.execution.applying import Application, apply_within
+from multipaxos.machines.execution.flushes import cleared_by, flushed_by
+from multipaxos.machines.execution.pipelined import for_brief_reads
 from multipaxos.machines.keyspace.flat import flat
 from multipaxos.machines.requests import (
     RESULT_CHARACTERS_MAX,

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.guard import GuardedMachine
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import CommandForm, StateMachine

@@ -5,7 +5,6 @@ from typing_extensions import override
 
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.entries import Entries
-from multipaxos.machines.state_machine import THIRD_VERSION
 from multipaxos.machines.versions.earlier import NEWEST_VERSION
 
 
@@ -37,7 +36,7 @@ class SecondDictionary(Dictionary):
 class ThirdDictionary(Dictionary):
     """The dictionary of the third release."""
 
-    version, earlier = THIRD_VERSION, SecondDictionary
+    version, earlier = 3, SecondDictionary
 
 
 Dictionary.succeed(ThirdDictionary)

@@ -59,8 +59,6 @@ from multipaxos.machines.keyspace.pages import HIDDEN
 from multipaxos.machines.keyspace.quota import SizedState
 from multipaxos.machines.keyspace.work import BRIEF_WORK, NOT_BRIEF, TOO_COSTLY, TooCostlyError
 from multipaxos.machines.state_machine import (
-    FOURTH_VERSION,
-    THIRD_VERSION,
     Change,
     Command,
     CommandForm,
@@ -72,6 +70,7 @@ from multipaxos.machines.state_machine import (
     StateMachine,
 )
 from multipaxos.machines.texts.sizes import LIMIT
+from multipaxos.machines.version_gates import Since
 from multipaxos.machines.versions import earlier
 from multipaxos.machines.versions.conversions import converted
 
@@ -160,11 +159,13 @@ class KeyedMachine(StateMachine):
         """Give a new subclass the commands and the text conversions (``coding``) of its version."""
         super().__init_subclass__()
         cls.is_ours = cls.__module__.startswith(__package__)
-        cls._takes_limit = cls.is_ours and cls.version > FOURTH_VERSION
+        cls._takes_limit = cls.is_ours and cls.version >= Since.VALUE_LIMITS
         if cls.is_ours:
             cls.commands, cls.coding = earlier.VERSIONS[cls.version - 1]
             cls.forms = cls.forms_of(cls.commands)
-        elif any(cls.commands is one.commands for one in earlier.VERSIONS[THIRD_VERSION - 1 :]):
+        elif any(
+            cls.commands is one.commands for one in earlier.VERSIONS[Since.FINGERPRINTS - 1 :]
+        ):
             # A user's subclass keeps the behaviour of our third release. The subclass has its own
             # version number, which does not rise when we change a command. So the servers would
             # have no way to switch to the new behaviour together.

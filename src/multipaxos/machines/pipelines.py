@@ -19,16 +19,9 @@ from typing import Any, NamedTuple, TypeVar
 
 from multipaxos.machines.json_values import fingerprint
 from multipaxos.machines.pieces import Measured, pieces_of
-from multipaxos.machines.state_machine import (
-    EIGHTH_VERSION,
-    SEVENTH_VERSION,
-    THIRD_VERSION,
-    Command,
-    Failure,
-    Result,
-    StateMachine,
-)
+from multipaxos.machines.state_machine import Command, Failure, Result, StateMachine
 from multipaxos.machines.texts.sizes import LIMIT, VALUE_BYTES_DEFAULT, bytes_of_content
+from multipaxos.machines.version_gates import Since
 from multipaxos.thresholds import LONG_CHARACTERS, LONG_WORDS
 
 T = TypeVar("T")
@@ -433,12 +426,12 @@ def knows_watches(machine: StateMachine) -> bool:
 
     With such a version, every server checks that condition before it logs a transaction.
     """
-    return machine.is_built_in and machine.version >= EIGHTH_VERSION
+    return machine.is_built_in and machine.version >= Since.CHECKED_WATCHES
 
 
 def knows_effects(machine: StateMachine) -> bool:
     """Tell whether *machine* accepts a transaction that holds a script's writes and its result."""
-    return machine.is_built_in and machine.version >= SEVENTH_VERSION
+    return machine.is_built_in and machine.version >= Since.SCRIPT_EFFECTS
 
 
 def knows_databases(machine: StateMachine) -> bool:
@@ -448,14 +441,28 @@ def knows_databases(machine: StateMachine) -> bool:
     A command selects its database with an extra word at its end. A machine without that support
     would mistake the extra word for an argument.
     """
-    return machine.is_built_in and machine.version >= SEVENTH_VERSION
+    return machine.is_built_in and machine.version >= Since.DATABASES
 
 
 def knows_fingerprints(machine: StateMachine) -> bool:
     """Tell whether *machine* has the command FINGERPRINT, and the condition :data:`EXPECT`."""
-    return machine.is_built_in and machine.version >= THIRD_VERSION
+    return machine.is_built_in and machine.version >= Since.FINGERPRINTS
 
 
 def knows_transactions(machine: StateMachine) -> bool:
     """Tell whether *machine* supports transactions, as built-in ones do from version 2 on."""
-    return machine.is_built_in and machine.version > 1
+    return machine.is_built_in and machine.version >= Since.TRANSACTIONS
+
+
+def is_bounded(machine: StateMachine) -> bool:
+    """
+    Tell whether *machine* is of a version that limits the estimated running time of a request.
+
+    These versions also accept the AT clause, which sets the time at which a transaction runs.
+    """
+    return machine.is_built_in and machine.version >= Since.BOUNDED_WORK
+
+
+def has_reserve(machine: StateMachine) -> bool:
+    """Tell whether *machine* lets some requests exceed the storage quota."""
+    return machine.is_built_in and machine.version >= Since.RESERVE

@@ -14,7 +14,6 @@ from multipaxos.machines.declaring.declarations import Commands
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.entries import Entries
 from multipaxos.machines.state_machine import (
-    THIRD_VERSION,
     Change,
     Command,
     CommandForm,
@@ -129,7 +128,7 @@ class SecondRegister(Register):
 class ThirdRegister(Register):
     """The register of the third release."""
 
-    version, earlier = THIRD_VERSION, SecondRegister
+    version, earlier = 3, SecondRegister
 
 
 Register.succeed(ThirdRegister)

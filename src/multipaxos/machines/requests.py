@@ -27,8 +27,9 @@ from multipaxos.machines.pipelines import (
     knows_watches,
     watch_in,
 )
-from multipaxos.machines.state_machine import SIXTH_VERSION, Command, Failure, Result, StateMachine
+from multipaxos.machines.state_machine import Command, Failure, Result, StateMachine
 from multipaxos.machines.texts.sizes import TOO_LARGE, characters_of, fits_message
+from multipaxos.machines.version_gates import Since
 
 RESULT_CHARACTERS_MAX = 1024
 """
@@ -143,7 +144,7 @@ def is_kept_as_taken(machine: StateMachine, command: Command, result: Result) ->
     """
     return (
         machine.is_built_in
-        and machine.version >= SIXTH_VERSION
+        and machine.version >= Since.COLLECTIONS
         and (is_effects(command) or any(one[0] in TAKING for one in commands_of(command)))
         and fits_message(result, TAKEN_BYTES_MAX)
     )

@@ -5,8 +5,7 @@ The interface of state machines, to which the servers apply the commands of thei
 states on every server. (Schneider, Implementing Fault-Tolerant Services Using the State Machine
 Approach, 1990)
 
-The built-in machines have numbered versions. Old links must always be replayed with the version
-that first applied them, so some code here and elsewhere depends on the version.
+The built-in machines have numbered versions: see :mod:`multipaxos.machines.version_gates`.
 """
 
 from abc import ABC, abstractmethod
@@ -20,6 +19,7 @@ from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.pieces import PIECE_WORDS, pieces_of
+from multipaxos.machines.version_gates import Since
 
 Command: TypeAlias = tuple[str, ...]
 """A name in capitals, then its arguments: ``("SET", "hello")``."""
@@ -65,38 +65,6 @@ NEEDS_BUILT_IN = "needs the built-in state machine"
 
 EXPIRED = "EXPIRED"
 """The command that removes the named keys if they have expired."""
-
-THIRD_VERSION = 3
-"""
-The version number from which the built-in state machines have the command FINGERPRINT.
-
-From this version on, they also store an absolute expiry time exactly as the client gave it.
-"""
-FOURTH_VERSION = 4
-"""
-The version number from which the built-in state machines store binary values in base64.
-
-From this version on, they also limit the estimated running time of one request.
-"""
-SIXTH_VERSION = 6
-"""
-The version number from which the built-in state machines support collections, such as lists.
-
-From this version on, the servers also remember longer results of commands such as LPOP, in case the
-client retries.
-"""
-SEVENTH_VERSION = 7
-"""
-The version number from which a script's writes and its reply are replicated as one request.
-
-From this version on, the built-in state machines also let some requests exceed the memory quota.
-"""
-EIGHTH_VERSION = 8
-"""
-The version number of the built-in state machines from which WATCH is checked before replication.
-
-The server that adds a transaction to the log first checks that no watched key was written.
-"""
 
 NOTHING = "\1"
 """Stands for the value of a missing key when the state's checksum is computed."""
@@ -481,9 +449,13 @@ def digest_after(
         return crc32(_text(state, _quoting(machine)).encode(errors="surrogatepass"), digest)
     keys = tuple(sorted(state)) if named is None else named
     items: Any = map(state.get, keys, repeat(NOTHING))
-    if machine.is_built_in and machine.version >= EIGHTH_VERSION and len(keys) <= PIECE_WORDS:
+    if (
+        machine.is_built_in
+        and machine.version >= Since.ASCII_CHECKSUMS
+        and len(keys) <= PIECE_WORDS
+    ):
         text = "\0".join((*keys, *map(_digested, items)))
-    elif machine.is_built_in and machine.version >= FOURTH_VERSION:
+    elif machine.is_built_in and machine.version >= Since.BRIEF_CHECKSUMS:
         return _digest_in_pieces(digest, state, keys, _quoting(machine))
     elif all(map(isinstance, items := tuple(items), repeat(str))):
         text = "\0".join((*keys, *items))
@@ -499,7 +471,7 @@ def _quoting(machine: StateMachine) -> _Quoted:
     The built-in machines use ascii() from version 8 on, because the characters that repr() escapes
     depend on the Unicode tables of the server's Python.
     """
-    return ascii if machine.is_built_in and machine.version >= EIGHTH_VERSION else repr
+    return ascii if machine.is_built_in and machine.version >= Since.ASCII_CHECKSUMS else repr
 
 
 def _digest_in_pieces(

@@ -32,7 +32,7 @@ from multipaxos.front_end.role import Role
 from multipaxos.front_end.statistics import Statistics, name_in
 from multipaxos.machines import MACHINES
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.pipelines import SCRIPT, commands_of
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.texts import bytes_of

@@ -24,7 +24,7 @@ from multipaxos.front_end.commands.relayed import GAP, Audiences, Listen
 from multipaxos.front_end.port.channels import PATTERN, Channels
 from multipaxos.loop.reactor import Scheduler, Timeout
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.keyspace.steps import Steps
 from multipaxos.proxy.upstream import TICK_SECONDS, ServerCall, Upstream
 

@@ -22,7 +22,7 @@ from multipaxos.front_end.commands.relayed import Submit
 from multipaxos.front_end.requests.ids import RequestIDPool
 from multipaxos.front_end.requests.interface import OnOutcome
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.pieces import characters_in, pieces_of
 from multipaxos.machines.pipelines import READS, LongRequest
 from multipaxos.machines.state_machine import Command, Failure

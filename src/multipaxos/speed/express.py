@@ -34,7 +34,7 @@ from multipaxos.chain.position import ChainPosition
 from multipaxos.chain.replicated_value import MASTERS_NUMBER
 from multipaxos.chain.request_queue import Request
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.execution import for_brief_reads
+from multipaxos.machines.execution.pipelined import for_brief_reads
 from multipaxos.machines.requests import are_brief
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.speed.batching import Batching

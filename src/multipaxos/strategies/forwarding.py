@@ -14,7 +14,7 @@ from multipaxos.chain.links import Link, NewMaster, RequestID, Snapshot, Update,
 from multipaxos.chain.messages import Answered, Envelope, Forward
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.execution import has_one_bound
+from multipaxos.machines.execution.pipelined import has_one_bound
 from multipaxos.machines.requests import is_evaluated
 
 FORWARDS_AT_ONCE_MAX = 64

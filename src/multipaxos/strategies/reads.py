@@ -9,7 +9,7 @@ from multipaxos.chain.effects import LocalRead, Timer
 from multipaxos.chain.links import Chosen, Link, RequestID, Update, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
-from multipaxos.machines.execution import for_brief_reads
+from multipaxos.machines.execution.pipelined import for_brief_reads
 from multipaxos.machines.state_machine import StateMachine, apply_safely
 from multipaxos.machines.texts.sizes import fits_message
 

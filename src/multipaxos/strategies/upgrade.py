@@ -18,7 +18,8 @@ from multipaxos.machines.charter import (
 )
 from multipaxos.machines.keyspace.entries import by_key
 from multipaxos.machines.keyspace.quota import MIB
-from multipaxos.machines.state_machine import FOURTH_VERSION, THIRD_VERSION, Command
+from multipaxos.machines.state_machine import Command
+from multipaxos.machines.version_gates import Since
 from multipaxos.machines.versions.conversions import VISIT_SECONDS, cost_of_packing, is_unpacked
 
 
@@ -129,8 +130,8 @@ class Upgrading(BaseReplicatedValue):
         if len(charter.voters) < len(charter.members) or release < QUOTA_RELEASE:
             return None
         version = self.version_known_in(release)
-        if version == FOURTH_VERSION:  # It packs all binary values at once; a later one does not.
-            version = THIRD_VERSION
+        if version == Since.PACKED_VALUES:
+            version -= 1  # It packs all binary values at once; a later one does not.
         if self.newest_machine.is_built_in and charter.rules.machine_version < version:
             return version_command(charter, version)
         return None if charter.rules.quota_mib else first_quota_command(charter)

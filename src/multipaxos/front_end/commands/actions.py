@@ -25,8 +25,8 @@ from multipaxos.machines.commands.waits import BLOCKING
 from multipaxos.machines.declaring.declarations import Commands
 from multipaxos.machines.declaring.reply_shapes import PLAIN, Shape
 from multipaxos.machines.declaring.syntax import VALUES
-from multipaxos.machines.execution import is_bounded
 from multipaxos.machines.keyed import COMMANDS, declared_in
+from multipaxos.machines.pipelines import is_bounded
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.system.memory import memory_bytes
 

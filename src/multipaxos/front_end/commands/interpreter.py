@@ -32,7 +32,7 @@ from multipaxos.front_end.rights import ALL_RIGHTS, LOGIN, Rights
 from multipaxos.machines.commands.waits import wait_of
 from multipaxos.machines.declaring.outlines import Outline, outline_of_form, outlines_of
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX, capitals
-from multipaxos.machines.execution import command_from, in_database
+from multipaxos.machines.execution.arguments import command_from, in_database
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.databases import TAGS, split_name
 from multipaxos.machines.state_machine import Command, CommandForm

@@ -43,13 +43,9 @@ from multipaxos.front_end.rights import ADMIN, LOGIN, READING_ALL
 from multipaxos.machines import pipelines
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.declaring.syntax import capitals
-from multipaxos.machines.execution import (
-    TOO_MUCH_TO_READ,
-    Pipelined,
-    command_from,
-    in_database,
-    inner,
-)
+from multipaxos.machines.execution.arguments import command_from, in_database
+from multipaxos.machines.execution.pipelined import Pipelined, inner
+from multipaxos.machines.execution.walks import TOO_MUCH_TO_READ
 from multipaxos.machines.keyed import COMMANDS as DECLARED
 from multipaxos.machines.keyed import DRAWN
 from multipaxos.machines.keyspace.allowances import TOO_MANY_TOGETHER

@@ -23,13 +23,7 @@ from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import NameKind
 from multipaxos.front_end.rights import Rights
-from multipaxos.machines.state_machine import (
-    RESULT_DEPTH_MAX,
-    SEVENTH_VERSION,
-    Command,
-    Failure,
-    Result,
-)
+from multipaxos.machines.state_machine import RESULT_DEPTH_MAX, Command, Failure, Result
 
 HEAD = b"*3\r\n$10\r\nMULTIPAXOS\r\n$5\r\nPROXY\r\n$"
 """
@@ -102,7 +96,7 @@ class Status(Message):
     rights: Rights
     is_open: bool
     """Whether the server has logged this connection in without a password or a certificate."""
-    version: int = SEVENTH_VERSION
+    version: int = 7
     """
     The version of the state machine that the cluster uses. A server of release 0.6.0 does not send
     this field.

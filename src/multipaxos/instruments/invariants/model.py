@@ -13,7 +13,7 @@ from multipaxos.chain.proxy_sessions import NO_SESSIONS, OF_PROXY, ProxySessions
 from multipaxos.instruments.invariants.names import APPLIED_ONCE
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.charter import MULTIPAXOS, Charter, amend, quota_mib_of, version_of_machine
-from multipaxos.machines.execution import apply_within
+from multipaxos.machines.execution.applying import apply_within
 from multipaxos.machines.keyspace.quota import sized_state_of
 from multipaxos.machines.pipelines import PIPELINE
 from multipaxos.machines.requests import is_kept_as_taken

@@ -18,13 +18,7 @@ from multipaxos.machines.keyspace.databases import TAG
 from multipaxos.machines.keyspace.entries import Entries, Entry, expiry_of, text_at
 from multipaxos.machines.keyspace.quota import SizedState
 from multipaxos.machines.pipelines import knows_databases
-from multipaxos.machines.state_machine import (
-    FOURTH_VERSION,
-    SIXTH_VERSION,
-    Command,
-    Failure,
-    StateMachine,
-)
+from multipaxos.machines.state_machine import Command, Failure, StateMachine
 from multipaxos.machines.texts import (
     PACKED,
     as_escaped,
@@ -34,6 +28,7 @@ from multipaxos.machines.texts import (
     text_of,
     value_of,
 )
+from multipaxos.machines.version_gates import Since
 from multipaxos.machines.versions.earlier import NEWEST_VERSION, VERSIONS, without_limits
 
 T = TypeVar("T")
@@ -53,7 +48,7 @@ _NOT_YET = {
         f"ERR {name} is not available until the cluster has switched to version {version} of "
         "its state machine: upgrade all servers, then run 'multipaxos upgrade finish'"
     )
-    for version in range(SIXTH_VERSION, NEWEST_VERSION + 1)
+    for version in range(Since.COLLECTIONS, NEWEST_VERSION + 1)
     for name in VERSIONS[version - 1].commands.keys() - VERSIONS[version - 2].commands.keys()
 }
 """
@@ -77,12 +72,12 @@ def is_earlier(machine: StateMachine) -> bool:
 
 def is_unpacked(machine: StateMachine) -> bool:
     """Tell whether *machine* is a built-in one below version 4, which never uses base64."""
-    return machine.version < FOURTH_VERSION and is_earlier(machine)
+    return machine.version < Since.PACKED_VALUES and is_earlier(machine)
 
 
 def asked_of(machine: StateMachine, command: Command) -> Command:
     """Return a client's *command* in a form that the version of *machine* knows."""
-    if machine.version <= FOURTH_VERSION:
+    if machine.version < Since.VALUE_LIMITS:
         command = without_limits(command)
     return tuple(map(as_escaped, command)) if is_unpacked(machine) else command
 
@@ -103,7 +98,7 @@ def told_by(machine: StateMachine, told: T) -> T:
 
 def is_too_late(machine: StateMachine, command: Command) -> bool:
     """Tell whether *command* is in the encoding of version 3, and *machine* would misread it."""
-    if not machine.is_built_in or machine.version <= FOURTH_VERSION:
+    if not machine.is_built_in or machine.version < Since.PACKED_KEYS:
         return False
     keys = machine.keys_of_all([command]) or ()
     if knows_databases(machine) and any(word.startswith(TAG) for word in (*command, *keys)):
@@ -141,9 +136,9 @@ def _from_escaped(told: Any) -> Any:
 
 def converted(entries: Entries, *, old: int, new: int) -> Entries:
     """Convert *entries* from the version numbered *old* to the version numbered *new*."""
-    if old < FOURTH_VERSION == new:
+    if old < Since.PACKED_VALUES == new:
         return _with_values(entries, {key: _packed(text) for key, text in _binary_in(entries)})
-    if old < FOURTH_VERSION < new:
+    if old < Since.PACKED_VALUES < new:
         # Convert only the values that happen to begin with PACKED, the prefix that marks base64.
         # Other binary values keep their old form until they are written again.
         values = {
@@ -152,7 +147,7 @@ def converted(entries: Entries, *, old: int, new: int) -> Entries:
             if (text := entry if type(entry) is str else entry[0]).startswith(PACKED)
         }
         return _with_packed_keys(_with_values(entries, values), _marked_keys(entries))
-    if old == FOURTH_VERSION < new:
+    if old < Since.PACKED_KEYS <= new:
         # Convert the old keys that happen to begin with PACKED, the prefix that marks base64. The
         # switch to version 4 missed them, so clients have been unable to reach them since then.
         return _with_packed_keys(entries, [*filter(_is_escaped, _marked_keys(entries))])
@@ -161,7 +156,7 @@ def converted(entries: Entries, *, old: int, new: int) -> Entries:
 
 def needs_no_conversion(machine: StateMachine, sized: SizedState) -> bool:
     """Tell whether *machine* can be upgraded without converting its state, which is in *sized*."""
-    is_packing = machine.is_built_in and machine.version >= FOURTH_VERSION
+    is_packing = machine.is_built_in and machine.version >= Since.PACKED_VALUES
     return is_packing and not any(map(_is_escaped, sized.notable.keys))
 
 

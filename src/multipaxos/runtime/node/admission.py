@@ -36,12 +36,12 @@ from multipaxos.loop.long_work import in_thread
 from multipaxos.loop.reactor import Scheduler
 from multipaxos.loop.slices import Slices
 from multipaxos.machines.charter import quota_mib_of
-from multipaxos.machines.execution import has_one_bound, is_bounded, work_allowed
+from multipaxos.machines.execution.pipelined import has_one_bound, work_allowed
 from multipaxos.machines.keyspace.allowances import TOO_MANY_TOGETHER
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.keyspace.work import BYTES_PER_WORK, HELD_BYTES_MAX, NOT_BRIEF
 from multipaxos.machines.pieces import characters_in
-from multipaxos.machines.pipelines import NAMES, knows_transactions
+from multipaxos.machines.pipelines import NAMES, is_bounded, knows_transactions
 from multipaxos.machines.requests import needs_link
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.versions.earlier import NEWEST_VERSION

@@ -17,7 +17,9 @@ from typing import NamedTuple, cast
 
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.commands.publishing import PUBLISHING
-from multipaxos.machines.execution import inner, run, sized_state_after
+from multipaxos.machines.execution.applying import sized_state_after
+from multipaxos.machines.execution.pipelined import inner
+from multipaxos.machines.execution.running import run
 from multipaxos.machines.internal_errors import contain
 from multipaxos.machines.keyed import COMMANDS, HEAVY, KeyedMachine
 from multipaxos.machines.keyspace.databases import entries_of, untagged

@@ -19,7 +19,8 @@ from multipaxos.loop.slices import Slices
 from multipaxos.machines import pipelines
 from multipaxos.machines.commands.stream_reports import tells_idle_times
 from multipaxos.machines.declaring.declarations import finished
-from multipaxos.machines.execution import for_brief_reads, inner, walk
+from multipaxos.machines.execution.pipelined import for_brief_reads, inner
+from multipaxos.machines.execution.walks import walk
 from multipaxos.machines.keyed import HEAVY, WALKING, KeyedMachine
 from multipaxos.machines.keyspace.databases import entries_of, split_name, untagged
 from multipaxos.machines.keyspace.steps import ScanOrder, Steps

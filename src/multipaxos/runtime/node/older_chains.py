@@ -3,13 +3,14 @@
 from multipaxos.chain.links import Refused, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.request_queue import Request
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.databases import FLUSHALL, TAG
 from multipaxos.machines.keyspace.valkeys import NOT_SPARED_YET
 from multipaxos.machines.pipelines import SCRIPT, commands_of, knows_fingerprints
-from multipaxos.machines.state_machine import FOURTH_VERSION, Command
+from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import as_text
+from multipaxos.machines.version_gates import Since
 from multipaxos.machines.versions.conversions import asked_of
 from multipaxos.machines.versions.earlier import (
     bounds_in,
@@ -53,7 +54,7 @@ def in_known_form(
         # machine. So it writes binary values in escaped form, which every version accepts.
         if replica.founding is None:
             command = _for_any_version(command)
-        elif replica.machine.version <= FOURTH_VERSION:
+        elif replica.machine.version < Since.VALUE_LIMITS:
             command = asked_of(replica.machine, command)
     return request_id, command, since
 

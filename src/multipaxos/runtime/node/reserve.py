@@ -19,15 +19,16 @@ from collections.abc import Sequence
 from typing import cast
 
 from multipaxos.machines.commands.publishing import PUBLISHING
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.additions import split_additions, with_additions
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.keyspace.selection import Selection
 from multipaxos.machines.pipelines import NAMES, PIPELINE, each_in, measured
-from multipaxos.machines.state_machine import EIGHTH_VERSION, Command, State, StateMachine
-from multipaxos.machines.versions.job_queues import Stage
-from multipaxos.machines.versions.seventh_reserve import Movement, movement_in, stage_in
+from multipaxos.machines.reserve.job_queues import Stage
+from multipaxos.machines.reserve.movement import Movement, movement_in, stage_in
+from multipaxos.machines.state_machine import Command, State, StateMachine
+from multipaxos.machines.version_gates import Since
 
 NOTHING = 0.0
 """The share of the reserve for a producer's write."""
@@ -69,7 +70,7 @@ def with_reserve(
     That number is a fraction of the reserve. If *request* is a pipeline, *shares* holds one
     fraction for each of its commands. Otherwise *shares* holds a single fraction.
     """
-    if not (any(shares) and quota_mib and machine.version >= EIGHTH_VERSION):
+    if not (any(shares) and quota_mib and machine.version >= Since.STATED_RESERVE):
         return request
     reserve = max(quota_mib, RESERVE_MIB_MIN) * MIB
     # For a transaction, `shares` holds a single fraction. Only the first write is marked with it,

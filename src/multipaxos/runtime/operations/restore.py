@@ -15,7 +15,8 @@ from multipaxos.chain.succession import first_link_after
 from multipaxos.machines.json_values import freeze
 from multipaxos.machines.keyspace.flat import StateBuilder
 from multipaxos.machines.keyspace.quota import ENTRY_BYTES, MIB
-from multipaxos.machines.state_machine import THIRD_VERSION, State, StateMachine
+from multipaxos.machines.state_machine import State, StateMachine
+from multipaxos.machines.version_gates import Since
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.storage.backup_file import (
     BackupError,
@@ -76,7 +77,7 @@ def beginning_of(
     """
     header = reader.header
     check_machine(header, machine)
-    is_held = is_held and machine.is_built_in and header.version >= THIRD_VERSION
+    is_held = is_held and machine.is_built_in and header.version >= Since.EXACT_EXPIRY
     if is_held:
         machine = machine.of_version(header.version)
     state = state_of(_entries_that_fit(reader))

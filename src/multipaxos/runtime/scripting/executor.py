@@ -34,7 +34,8 @@ from multipaxos.loop.long_work import SWITCH_SECONDS
 from multipaxos.machines.commands.publishing import PUBLISHING, SPUBLISH, is_message, touched_by
 from multipaxos.machines.declaring.reply_shapes import PLAIN, STATUS, Shape
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import holds, in_database
+from multipaxos.machines.execution.arguments import in_database
+from multipaxos.machines.execution.running import holds
 from multipaxos.machines.internal_errors import INTERNAL_ERROR
 from multipaxos.machines.keyed import CLEARING, COMMANDS
 from multipaxos.machines.keyspace.databases import untagged

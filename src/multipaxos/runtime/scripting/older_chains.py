@@ -32,7 +32,8 @@ from multipaxos.front_end.commands.notes import note, text_of_note
 from multipaxos.front_end.commands.script_tasks import DATA_BYTES_MAX, Stop
 from multipaxos.front_end.requests.script_jobs import STEPS_TOGETHER, ScriptJob
 from multipaxos.loop.reactor import Timeout
-from multipaxos.machines.execution import inner, is_bounded, sized_state_after
+from multipaxos.machines.execution.applying import sized_state_after
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.entries import by_key, text_at
 from multipaxos.machines.keyspace.quota import SizedState
@@ -40,6 +41,7 @@ from multipaxos.machines.pipelines import (
     AT,
     expect,
     expect_value,
+    is_bounded,
     knows_fingerprints,
     pack_conditional,
 )

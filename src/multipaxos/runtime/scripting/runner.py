@@ -50,7 +50,7 @@ from multipaxos.front_end.rights import ALL_RIGHTS, Rights
 from multipaxos.loop.reactor import Timeout
 from multipaxos.machines.changed_keys import changed_keys
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.entries import SECOND
 from multipaxos.machines.pipelines import LEFT_OUT, PIPELINE, SCRIPT

@@ -10,7 +10,7 @@ from math import inf
 from multipaxos.chain.evaluation import Evaluated
 from multipaxos.chain.links import Update
 from multipaxos.front_end.commands.script_tasks import DATA_BYTES_MAX, Report, Stop
-from multipaxos.machines.execution import Application, apply_within
+from multipaxos.machines.execution.applying import Application, apply_within
 from multipaxos.machines.keyspace.quota import MIB, SizedState
 from multipaxos.machines.keyspace.work import WORK_MAX
 from multipaxos.machines.pieces import characters_in

@@ -38,7 +38,7 @@ from multipaxos.front_end.role import Role
 from multipaxos.front_end.statistics import Statistics
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.commands.publishing import can_publish, may_publish
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.pipelines import knows_watches
 from multipaxos.machines.state_machine import Command, StateMachine

@@ -18,7 +18,7 @@ from multipaxos.instruments.simulation.workloads.commands import AnyCommands, No
 from multipaxos.machines import find_machine
 from multipaxos.machines.charter import MULTIPAXOS
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, StateMachine
 

@@ -11,7 +11,7 @@ from multipaxos.chain.links import Chosen, Link, Outcome, Refused, RequestID, Un
 from multipaxos.instruments.invariants.conformance.source import BadTracesError, Line
 from multipaxos.instruments.invariants.linearizability import Operation, Status
 from multipaxos.instruments.invariants.linearizability.operation import Result, operation_of
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.pipelines import LEFT_OUT, NAMES, SCRIPT, commands_of, is_effects
 from multipaxos.machines.register import Register, is_bare
 from multipaxos.machines.state_machine import Command, StateMachine

@@ -8,7 +8,7 @@ from typing import Any
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines import MACHINES
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.text_file import TextFileError, read_lines, with_name

@@ -41,7 +41,7 @@ from multipaxos.instruments.invariants.names import (
 )
 from multipaxos.instruments.invariants.quorums import in_words
 from multipaxos.instruments.invariants.violation import InvariantViolation
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.trace import TraceEvent

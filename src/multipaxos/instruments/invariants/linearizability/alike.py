@@ -12,7 +12,7 @@ from dataclasses import replace
 from multipaxos.instruments.invariants.linearizability.interchange import asked
 from multipaxos.instruments.invariants.linearizability.operation import Operation
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.pipelines import EXPECT
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine

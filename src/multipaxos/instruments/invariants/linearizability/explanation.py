@@ -15,7 +15,7 @@ from multipaxos.instruments.invariants.names import LINEARIZABLE
 from multipaxos.instruments.invariants.shown import shown_result, shown_state
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.pipelines import READS
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure, StateMachine

@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from multipaxos.instruments.invariants.linearizability.operation import History, Operation, Status
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.register import Register, is_bare
 from multipaxos.machines.state_machine import Command, StateMachine
 

@@ -25,7 +25,7 @@ from multipaxos.instruments.invariants.linearizability.operation import (
     Status,
 )
 from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution import Pipelined
+from multipaxos.machines.execution.pipelined import Pipelined
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Command, Failure, StateMachine
 

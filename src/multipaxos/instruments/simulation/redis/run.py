@@ -71,7 +71,7 @@ from multipaxos.instruments.simulation.workloads.redis.visits import (
     reading_all,
 )
 from multipaxos.instruments.simulation.workloads.schedule import Request
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.keyspace.databases import databases_in
 from multipaxos.machines.keyspace.entries import by_key
 from multipaxos.machines.keyspace.quota import sized_state_of

@@ -16,7 +16,7 @@ from typing_extensions import override
 
 from multipaxos.machines.commands import all_keys, strings
 from multipaxos.machines.dictionary import Dictionary, FirstDictionary
-from multipaxos.machines.execution import inner
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.pipelines import knows_databases
 from multipaxos.machines.register import FirstRegister, Register

@@ -14,7 +14,8 @@ from multipaxos.instruments.invariants.applied import Applied
 from multipaxos.machines.charter import MULTIPAXOS, version_of_machine
 from multipaxos.machines.commands import stream_groups
 from multipaxos.machines.commands.waits import BLOCKING
-from multipaxos.machines.execution import command_from, inner
+from multipaxos.machines.execution.arguments import command_from
+from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.additions import Additions, split_additions, with_additions
 from multipaxos.machines.pipelines import AT, PIPELINE, is_effects, parts_of

@@ -20,7 +20,8 @@ from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.additions import split_additions
 from multipaxos.machines.keyspace.quota import MIB, is_over_quota, sized_state_of
 from multipaxos.machines.pipelines import commands_of
-from multipaxos.machines.state_machine import EIGHTH_VERSION, State
+from multipaxos.machines.state_machine import State
+from multipaxos.machines.version_gates import Since
 from multipaxos.runtime.node.reserve import RESERVE_MIB_MIN
 
 _EXEMPT = {"CLAIM", *(name for name, declared in COMMANDS.items() if declared.is_exempt)}
@@ -31,7 +32,7 @@ def check_quota(applied: Applied) -> None:
     """Check each request in each link (entry) of the replicated log. Raises InvariantViolation."""
     model = applied.model
     for link in range(1, model.length):
-        if model.machine_in(link).version < EIGHTH_VERSION:
+        if model.machine_in(link).version < Since.STATED_RESERVE:
             # Skip this log entry: earlier versions of the state machine have other rules about how
             # far a request may exceed the quota.
             continue

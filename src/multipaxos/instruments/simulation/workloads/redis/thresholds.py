@@ -40,7 +40,7 @@ THRESHOLDS: Mapping[str, tuple[float, ...]] = {
     "machines.pipelines.PIPELINE_COMMANDS_MAX": (2, 4),
     "machines.pipelines.PIPELINE_CHARACTERS_MAX": (30, 200),
     "machines.pieces.PIECE_CHARACTERS": (16, 200),
-    "machines.execution.MEASURED_TOGETHER": (1, 2),
+    "machines.execution.running.MEASURED_TOGETHER": (1, 2),
     "machines.collections.tree.RECORDS_MAX": (3, 6),
     "machines.collections.tree.CHILDREN_MAX": (6, 8),
     "machines.collections.tree.LEAF_CHARACTERS_MAX": (100, 400),

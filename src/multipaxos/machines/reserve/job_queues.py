@@ -1,9 +1,6 @@
 """
 Recognizes the requests with which workers of common job queues handle an already queued task.
 
-Such requests may exceed the quota (the limit on the size of the data), so that workers can drain a
-full queue. The extra space that they may use is called the *reserve*.
-
 The Redis command alone does not identify these requests: a retry uses the same command as a new
 task, and a heartbeat uses the same command as a cached value. So this module looks at the names of
 keys and at the fields of messages.

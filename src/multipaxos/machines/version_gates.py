@@ -1,0 +1,49 @@
+"""
+What each version of the built-in state machines has changed.
+
+Old links must be replayed with the version that first applied them, so these numbers never change.
+What only single commands notice is in :mod:`.keyspace.codings` and :mod:`.versions.earlier`.
+"""
+
+from typing import Final
+
+
+class Since:
+    """The first version with each feature, as in ``machine.version >= Since.DATABASES``."""
+
+    TRANSACTIONS: Final = 2
+
+    FINGERPRINTS: Final = 3
+    """The command FINGERPRINT, and the condition EXPECT."""
+    EXACT_EXPIRY: Final = 3
+    """An absolute expiry is stored exactly as the client gave it."""
+
+    PACKED_VALUES: Final = 4
+    """Binary values are stored in base64. A switch to exactly this version converts them all."""
+    BOUNDED_WORK: Final = 4
+    """A request is validated as it runs, and its estimated running time and growth are limited."""
+    BRIEF_CHECKSUMS: Final = 4
+    """Only the length and the ends of a long value go into the state's checksum."""
+
+    PACKED_KEYS: Final = 5
+    """A key that happens to look like base64 is stored in base64, too."""
+    VALUE_LIMITS: Final = 5
+    """A command carries the limit on the size of the value that it builds."""
+
+    COLLECTIONS: Final = 6
+    """Lists and other collections. The servers also remember longer results, such as LPOP's."""
+
+    DATABASES: Final = 7
+    SCRIPT_EFFECTS: Final = 7
+    """A script's writes and its reply are replicated as one request."""
+    BOUNDED_MEMORY: Final = 7
+    """The memory that a long request allocates is limited."""
+    RESERVE: Final = 7
+    """Some requests may exceed the quota, so that workers can drain a full job queue."""
+
+    STATED_RESERVE: Final = 8
+    """A request itself states how far it may exceed the quota."""
+    CHECKED_WATCHES: Final = 8
+    """The server that logs a transaction first checks that no watched key was written."""
+    ASCII_CHECKSUMS: Final = 8
+    """The state's checksum does not depend on the Unicode tables of a server's Python."""
