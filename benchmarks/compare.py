@@ -117,7 +117,7 @@ class Comparison:
     type=click.IntRange(0, 1000),
     help="A column: the milliseconds from one server to another and back.",
 )
-@click.option("--seconds", default=1.5, type=click.FloatRange(0.1, 3600))
+@click.option("--seconds", default=10.0, type=click.FloatRange(0.1, 3600))
 @click.option("--repeat", default=3, type=click.IntRange(1, 1000))
 @report.table_option
 def main(

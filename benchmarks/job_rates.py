@@ -1,9 +1,8 @@
 """
 The jobs a second of real queues, beside one Redis: ``python benchmarks/job_rates.py``.
 
-Each queue has its default settings, two workers and one sender. Its URL leads to our proxy and
-three servers, or to one Redis that syncs each write before it answers. With --valkey, it also
-leads to multipaxos valkey, and BullMQ also runs with many senders.
+Each queue has its default settings, two workers and one sender; BullMQ also runs with many senders.
+Its URL leads to one Redis that syncs each write, to our proxy, or to multipaxos valkey.
 """
 
 import socket
@@ -31,9 +30,12 @@ from tools.applications.deployment import Deployment
 from tools.celery.servers import Multipaxos, Processes, ask, wait_for
 
 from multipaxos.instruments.cli.processes import PROGRAM, free_ports, loopback_servers
+from multipaxos.valkey.child import find_program
 
-JOBS = {"celery": 500, "rq": 200, "bullmq": 2000}
-"""The number of jobs in one run of each queue."""
+QUEUES = ("celery", "rq", "bullmq")
+COLUMNS = ("jobs a second", "one Redis", "built-in, through the proxy", "`multipaxos valkey`")
+FIRST_JOBS = 50
+"""A run of this many jobs shows how many the next one needs."""
 WORKERS = ("one", "two")
 WARM_UP_JOBS = 10_000
 """The warm-up ends long before this number, as soon as each worker has run a job."""
@@ -64,8 +66,16 @@ def start_redis(processes: Processes) -> str:
     return f"redis://{LOOPBACK}:{port}"
 
 
-def jobs_per_second(queue: str, jobs: int, start: Callable[[Processes], str]) -> float:
-    """Run *jobs* of *queue* on the servers that *start* starts, from the first sent to the last."""
+def lasting(seconds: float, rate_of: Callable[[int], float]) -> float:
+    """Call *rate_of* with more and more jobs, until they take *seconds*; return that rate."""
+    jobs = FIRST_JOBS
+    while jobs / (rate := rate_of(jobs)) < seconds:
+        jobs = int(1.3 * rate * seconds)
+    return rate
+
+
+def jobs_per_second(queue: str, seconds: float, start: Callable[[Processes], str]) -> float:
+    """Run *queue* for at least *seconds*, on the servers that *start* starts."""
     with scratch_directory() as directory, Processes(directory) as processes:
         url = start(processes)
         work = Deployment(PROGRAMS[queue], processes, dict.fromkeys(WORKERS, url))
@@ -76,43 +86,27 @@ def jobs_per_second(queue: str, jobs: int, start: Callable[[Processes], str]) ->
                 log = (directory / f"{name}.log").read_text(errors="replace")
                 raise RivalError(f"{queue}: {name} has exited: {log[-500:]}")
 
+        def rate_of(jobs: int) -> float:
+            earlier = len(work.sent())
+            work.send(url, jobs)
+            wait_until("the results", work.is_checked)
+            return jobs / (max(run.time for run in work.runs()) - work.sent()[earlier].time)
+
         work.start()
         work.send(url, WARM_UP_JOBS, pause_seconds=WARM_UP_PAUSE_SECONDS)
         wait_until("the workers", lambda: {run.instance for run in work.runs()} == {*WORKERS})
         work.stop_sending()
         wait_until("the end of the warm-up", work.is_checked)
-        earlier = len(work.sent())
-        work.send(url, jobs)
-        wait_until("the results", work.is_checked)
-        return jobs / (max(run.time for run in work.runs()) - work.sent()[earlier].time)
+        return lasting(seconds, rate_of)
 
 
-def busy_jobs_per_second(queue: str, jobs: int, start: Callable[[Processes], str]) -> float:
+def busy_jobs_per_second(queue: str, seconds: float, start: Callable[[Processes], str]) -> float:
     """Like :func:`jobs_per_second`, but with 25 senders. The *queue* must be BullMQ."""
     with scratch_directory() as directory, Processes(directory) as processes:
         script = Path(__file__).with_name("busy_bullmq.cjs")
         path = f"NODE_PATH={PROGRAMS[queue].environment()['NODE_PATH']}"
-        return float(said_by("env", path, "node", str(script), start(processes), str(jobs)))
-
-
-def compare_valkey(
-    queues: Sequence[str], jobs: int | None, repeat: int, program: Sequence[str]
-) -> list[str]:
-    """Return a table of each queue on multipaxos valkey and on both other systems, and a note."""
-    starts = partial(start_valkey, program), partial(start_ours, program), start_redis
-    rows = []
-    for queue in queues:
-        title, count = f"{PROGRAMS[queue].title} {installed(queue)}", jobs or JOBS[queue]
-        loads = {title: jobs_per_second}
-        if queue == "bullmq":
-            loads[f"{title}, 25 senders"] = busy_jobs_per_second
-        for name, measure in loads.items():
-            turns = [[measure(queue, count, start) for start in starts] for _ in range(repeat)]
-            rows.append((name, *(f"{median(rates):,.0f}" for rates in zip(*turns, strict=True))))
-    columns = ("jobs a second", "`multipaxos valkey`", "built-in, through the proxy", "one Redis")
-    machine = report.measured_on({"redis-server": redis_version("redis-server")})
-    runs = "from one run" if repeat == 1 else f"the median of {repeat} runs"
-    return [report.table(columns, rows), f"{machine}\nEach figure is {runs}."]
+        command = "env", path, "node", str(script), start(processes)
+        return lasting(seconds, lambda jobs: float(said_by(*command, str(jobs))))
 
 
 def installed(queue: str) -> str:
@@ -124,50 +118,47 @@ def installed(queue: str) -> str:
 
 
 @click.command(help=__doc__)
-@click.argument("queues", nargs=-1, type=click.Choice([*JOBS]))
-@click.option("--jobs", type=click.IntRange(min=10), help="The number of jobs in one run.")
+@click.argument("queues", nargs=-1, type=click.Choice(QUEUES))
+@click.option("--seconds", default=10.0, type=click.FloatRange(0.1, 60), show_default=True)
 @click.option("--repeat", default=3, type=click.IntRange(1, 1000), show_default=True)
 @click.option(
     "--python",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Run the servers and the proxy of the installation that has this Python.",
 )
-@click.option("--valkey", is_flag=True, help="Compare multipaxos valkey with both.")
 @report.table_option
 def main(
     queues: Sequence[str],
-    jobs: int | None,
+    seconds: float,
     repeat: int,
     python: Path | None,
     *,
-    valkey: bool,
     rewrites: bool,
 ) -> None:
-    """Measure each queue on both systems, which take turns."""
+    """Measure each queue on all systems, which take turns."""
     require("redis-server", package="redis-server")
     program: Sequence[str] = PROGRAM
     if python is not None:
         program = ("env", "-u", "PYTHONPATH", str(python.absolute()), "-m", "multipaxos")
-    if valkey:
-        paragraphs = compare_valkey(queues or [*JOBS], jobs, repeat, program)
-        report.publish("valkey-queues", paragraphs, rewrites=rewrites)
-        return
-    starts = partial(start_ours, program), start_redis
+    starts = start_redis, partial(start_ours, program), partial(start_valkey, program)
     rows = []
-    for queue in queues or JOBS:
-        title, count = PROGRAMS[queue].title, jobs or JOBS[queue]
-        version = installed(queue)
-        turns = [[jobs_per_second(queue, count, start) for start in starts] for _ in range(repeat)]
-        own, other = (median(rates) for rates in zip(*turns, strict=True))
-        figures = f"{count:,}", f"{own:,.0f}", f"{other:,.0f}", f"{own / other:.2f}"
-        rows.append((f"{title} {version}", *figures))
-    columns = ("queue", "jobs", "multipaxos, a second", "one Redis, a second", "ratio")
+    for queue in queues or QUEUES:
+        title = f"{PROGRAMS[queue].title} {installed(queue)}"
+        loads = {title: jobs_per_second}
+        if queue == "bullmq":
+            loads[f"{title}, 25 senders"] = busy_jobs_per_second
+        for name, measure in loads.items():
+            turns = [[measure(queue, seconds, start) for start in starts] for _ in range(repeat)]
+            other, *own = (median(rates) for rates in zip(*turns, strict=True))
+            rows.append((name, f"{other:,.0f}", *(f"{at:,.0f} ({at / other:.2f})" for at in own)))
+    valkey = find_program()
     versions = {
         "multipaxos": said_by(*program, "--version").rpartition(" ")[2],
         "Redis": redis_version("redis-server"),
+        Path(valkey.path).name: valkey.version,
     }
-    method = f"{report.measured_on(versions)}\nEach figure is the median of {repeat} runs."
-    paragraphs = [report.table(columns, rows), method]
+    method = f"{report.measured_on(versions)}\n{report.medians_of(repeat, seconds)}"
+    paragraphs = [report.table(COLUMNS, rows), method]
     report.publish("queues", paragraphs, rewrites=rewrites)
 
 

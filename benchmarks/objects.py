@@ -197,7 +197,7 @@ def measure(system: str, seconds: float) -> Iterator[tuple[float, float]]:
 
 
 @click.command(help=__doc__)
-@click.option("--seconds", default=3.0, type=click.FloatRange(min=0.1), show_default=True)
+@click.option("--seconds", default=10.0, type=click.FloatRange(min=0.1), show_default=True)
 @click.option("--runs", default=3, type=click.IntRange(min=1), show_default=True)
 @report.table_option
 def main(seconds: float, runs: int, *, rewrites: bool) -> None:
@@ -220,7 +220,7 @@ def main(seconds: float, runs: int, *, rewrites: bool) -> None:
         rows.append((system, *(f"{a:,.0f} ({a / b:.2f})" for a, b in pairs), f"{longest:.2f} s"))
     loads = [f"{3 * callers} callers{', hot key' * is_hot}" for callers, is_hot in LOADS]
     table = report.table(("calls a second (ratio)", *loads, "longest call"), rows)
-    method = f"Each rate is the median of {runs} runs of {seconds:g} s."
+    method = report.medians_of(runs, seconds)
     paragraphs = [table, f"{report.measured_on(versions)}\n{method}"]
     report.publish("objects", paragraphs, rewrites=rewrites)
 

@@ -56,7 +56,7 @@ def running_proxy(directory: Path) -> Iterator[Endpoint]:
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
-@click.option("--seconds", default=1.0, type=click.FloatRange(0.1, 3600))
+@click.option("--seconds", default=10.0, type=click.FloatRange(0.1, 3600))
 @click.option("--repeat", default=3, type=click.IntRange(1, 1000))
 @report.table_option
 def main(seconds: float, repeat: int, *, rewrites: bool) -> None:

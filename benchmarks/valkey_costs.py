@@ -1,13 +1,14 @@
 """
-What ``multipaxos valkey`` costs: ``python benchmarks/valkey_costs.py million``.
+What ``multipaxos valkey`` costs: ``python benchmarks/valkey_costs.py million``, or ``size``.
 
 Its keeper, its Valkey and three servers share the machine. ``queues.py`` has its rates.
 """
 
+import os
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from statistics import median
 from typing import Any
@@ -18,7 +19,8 @@ import redis
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
 from benchmarks.rivals import report
-from benchmarks.rivals.system import scratch_directory
+from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.system import RivalError, scratch_directory
 from tools.celery.servers import Multipaxos, Processes, wait_for
 
 from multipaxos.instruments.cli.processes import loopback_servers
@@ -28,6 +30,7 @@ from multipaxos.valkey.records import Head, Keys, decode_head
 FILL = "for n = ARGV[1], ARGV[2] do redis.call('SET', 'key:' .. n, redis.sha1hex(n):rep(2)) end"
 KEYS_PER_SCRIPT = 5000
 CALM_WRITES = 500
+VALUE_BYTES, VALUES_PER_WRITE = 4096, 100
 
 
 @click.group(help=__doc__, context_settings={"show_default": True})
@@ -47,7 +50,7 @@ def cluster() -> Iterator[Multipaxos]:
 def machine() -> str:
     """Return a sentence on this machine and its Valkey."""
     program = find_program()
-    return report.measured_on({Path(program.path).name: program.version})
+    return report.measured_on({Ours.name: Ours.version(), Path(program.path).name: program.version})
 
 
 @main.command()
@@ -71,7 +74,7 @@ def million(keys: int, *, rewrites: bool) -> None:
         start_seconds = time.monotonic() - began
         memory = "{:.0f}, {:.0f}, {:.0f} MB".format(valkey, *sizes)
         servers.kill("first")
-        failover_seconds = timed(wait_for, "a write", lambda: can_write(standby))
+        failover_seconds = timed(wait_for, "a write", lambda: succeeds(standby.incr, "count"))
     rows = [
         ("memory of Valkey, of its keeper, and of a server", memory),
         ("a snapshot", f"{snapshot.size / 1e6:.0f} MB, stored in {seconds:.1f} s"),
@@ -82,6 +85,34 @@ def million(keys: int, *, rewrites: bool) -> None:
     ]
     table = report.table((f"{keys:,} strings of 80 bytes", ""), rows)
     report.publish("valkey-million", [table, machine()], rewrites=rewrites)
+
+
+@main.command()
+@report.table_option
+def size(*, rewrites: bool) -> None:
+    """Fill a Valkey with random bytes until it refuses them, and then kill its primary."""
+    with cluster() as servers:
+        client: Any = redis.Redis.from_url(servers.behind_valkey("first"), socket_timeout=None)
+        standby: Any = redis.Redis.from_url(servers.behind_valkey("second"), socket_timeout=None)
+        keys, began = 0, time.monotonic()
+        with suppress(redis.OutOfMemoryError):
+            while True:
+                client.mset({keys + n: os.urandom(VALUE_BYTES) for n in range(VALUES_PER_WRITE)})
+                keys += VALUES_PER_WRITE
+        megabytes, seconds = keys * VALUE_BYTES / 1e6, time.monotonic() - began
+        peak = max(megabytes_of(servers.processes.pid_of(uid), "VmHWM") for uid in "ABC")
+        servers.kill("first")
+        failover_seconds = timed(wait_for, "a reply", lambda: succeeds(standby.dbsize))
+        if standby.dbsize() != keys:
+            raise RivalError(f"{standby.dbsize():,} of {keys:,} keys are left.")
+    rows = [
+        ("the first write is refused at", f"{megabytes:,.0f} MB"),
+        ("loading them", f"{megabytes / seconds:.1f} MB a second"),
+        ("peak memory of a server", f"{peak:,.0f} MB"),
+        ("replies resume after the primary is killed", f"{failover_seconds:.1f} s"),
+    ]
+    table = report.table(("random values of 4 KiB, with the default quota", ""), rows)
+    report.publish("valkey-size", [table, machine()], rewrites=rewrites)
 
 
 def writes_during_a_snapshot(
@@ -109,10 +140,10 @@ def head_of(servers: Multipaxos) -> Head:
     return decode_head(text.encode(), key) or Head()
 
 
-def can_write(client: Any) -> bool:
-    """Tell whether a write succeeds."""
+def succeeds(command: Any, *arguments: object) -> bool:
+    """Tell whether a client's *command* is answered."""
     try:
-        return bool(client.incr("count"))
+        return bool(command(*arguments))
     except redis.ConnectionError:
         return False
 
@@ -129,10 +160,10 @@ def milliseconds(times: list[float]) -> str:
     return f"{1000 * median(times):.1f} and {1000 * max(times):.0f} ms"
 
 
-def megabytes_of(pid: int) -> float:
-    """Return the resident memory of a process."""
+def megabytes_of(pid: int, field: str = "VmRSS") -> float:
+    """Return the resident memory of a process, or another *field* of its status."""
     status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
-    return int(status.partition("VmRSS:")[2].split()[0]) * 1024 / 1e6
+    return int(status.partition(f"{field}:")[2].split()[0]) * 1024 / 1e6
 
 
 if __name__ == "__main__":

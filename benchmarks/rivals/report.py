@@ -36,7 +36,8 @@ def measured_on(versions: Mapping[str, str]) -> str:
 
 def medians_of(repeat: int, seconds: float) -> str:
     """Return a sentence on how often and for how long each load ran."""
-    return f"Each figure is the median of {repeat} runs of {seconds:g} s."
+    runs = "from one run" if repeat == 1 else f"the median of {repeat} runs"
+    return f"Each figure is {runs} of {seconds:g} s."
 
 
 def publish(name: str, paragraphs: Iterable[str], *, rewrites: bool, headline: str = "") -> None:
