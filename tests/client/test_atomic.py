@@ -129,9 +129,20 @@ def test_a_misfit_is_named_and_stays(store: Value, kind: type) -> None:
 
 
 def test_a_value_that_json_cannot_keep_gets_a_warning(store: Value) -> None:
-    """Pydantic writes a secret as asterisks."""
+    """JSON has no tuples."""
     with pytest.warns(UserWarning, match="another value"):
-        ReplicatedDict(store, type=Secret)["k"] = Secret(word="sesame")
+        ReplicatedDict(store, type=list[Any])["k"] = [(1, 2)]
+
+
+def test_a_secret_is_not_replaced_by_asterisks(store: Value) -> None:
+    """Pydantic would write it so."""
+    store.set("k", text := '[{"word":"sesame"}]')
+    rows = ReplicatedDict(store, "", type=list[Secret])
+
+    with pytest.raises(ValueError, match="'k' has a secret"):
+        store.atomic(lambda: rows["k"].append(Secret(word="")))()
+
+    assert store.get("k") == text
 
 
 @pytest.mark.parametrize("kind", [Booking, Model, Sparse])

@@ -13,6 +13,8 @@ from typing_extensions import override
 
 _JUNK: Any = [{"": [None]}]
 """A JSON value that no field is likely to hold."""
+_MASK = '"**********"'
+"""What pydantic writes in place of a SecretStr."""
 
 
 def from_json(key: str, text: str) -> Any:
@@ -96,6 +98,11 @@ class TypedCodec(Codec):
         # The second comparison fails for a class whose instances are never equal.
         if read_back != value and read_back == self._load(text):
             self.check_fields(key, text)
+            if _MASK in text:
+                raise ValueError(
+                    f"the value of {key!r} has a secret that pydantic would write as asterisks: "
+                    "give that field a serializer that returns get_secret_value()"
+                )
             warnings.warn(
                 f"the value of {key!r} comes back from JSON as another value", stacklevel=3
             )

@@ -93,6 +93,8 @@ class Call:
         run.is_over = True
         if isinstance(self._error, KeyboardInterrupt | SystemExit):
             self.finish()
+        elif not run.is_complete:
+            self._error = None  # Nobody gets it, and its traceback would keep the whole run alive.
         texts = run.snapshot.texts
         changed = {key for key, text in self._seen.items() if texts.get(key) != text}
         if changed and not run.is_complete and len(run.keys) <= len(self.keys):
