@@ -37,6 +37,7 @@ def test_file_is_read_as_people_save_it(tmp_path: Path, encoding: str, newline: 
         ('rename-command CONFIG ""', "needs the command CONFIG"),
         ("rename-command DEL remove", "line 1: multipaxos needs the command DEL"),
         ("user multipaxos-keeper off", "needs the user"),
+        ("maxclients 2", "line 1: maxclients must be higher"),
         ("REDIS0011\0", "is not a text file"),
     ],
 )

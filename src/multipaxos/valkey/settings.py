@@ -193,6 +193,8 @@ def _translated(settings: Settings, directive: Directive) -> Directive:
             return directive._replace(arguments=(str(settings.directory / module), *options))
         case "user", name, *_ if name == USER:
             raise directive.refused(f"multipaxos needs the user {USER} for itself")
+        case "maxclients", "1" | "2":
+            raise directive.refused("maxclients must be higher: multipaxos takes two connections")
         case "client-output-buffer-limit", *words if {"replica", "slave"} & {*words}:
             settings.ignored[f"{directive.name} replica"] = REASONS["replicaof"]
         case "rename-command", old, _ if old.lower() in (*NEEDED_COMMANDS, *PROPAGATED_COMMANDS):
