@@ -221,6 +221,37 @@ def test_a_switch_is_refused_while_a_member_lacks_the_version() -> None:
     assert "C lacks version 2" in str(cluster.ask("MULTIPAXOS RULES SET 0 machine_version 2", "A"))
 
 
+def test_a_founder_that_lacks_the_version_says_so() -> None:
+    """It joins once it has the others' code."""
+    cluster = Deployment(starts=False)
+    cluster.start("C")
+    cluster.machine, cluster.may_halt = Mended, True
+    cluster.start("AB")
+
+    cluster.run_until(lambda: "C" in cluster.halted)
+
+    assert "version 2" in cluster.halted["C"]
+    cluster.deploy(Mended, "C")
+    assert cluster.ask("BOOK 1A 5", "C") == 1
+
+
+def test_a_member_that_has_missed_a_switch_says_so() -> None:
+    """The others have restarted since, so they can only send their state."""
+    cluster = Deployment()
+    cluster.stop("C")
+    cluster.deploy(Mended, "AB")
+    assert cluster.switch() is True
+    cluster.deploy(Mended, "AB")
+    cluster.machine, cluster.may_halt = Seats, True
+
+    cluster.start("C")
+    cluster.run_until(lambda: "C" in cluster.halted)
+
+    assert "version 2" in cluster.halted["C"]
+    cluster.deploy(Mended, "C")
+    assert cluster.ask("BOOK 1A 5", "C") == 1
+
+
 def test_a_conversion_that_returns_nothing_is_refused() -> None:
     """A machine without keys would lose its whole state."""
     forgetful = type("Forgetful", (InCents,), {"is_keyed": False, "upgraded": lambda *_: None})

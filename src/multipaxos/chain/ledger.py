@@ -26,7 +26,14 @@ from multipaxos.chain.proxy_sessions import (
     ProxySession,
     ProxySessions,
 )
-from multipaxos.machines.charter import MULTIPAXOS, Charter, Member, Rules, amend
+from multipaxos.machines.charter import (
+    MULTIPAXOS,
+    Charter,
+    Member,
+    Rules,
+    amend,
+    version_of_machine,
+)
 from multipaxos.machines.execution.applying import Application, apply_within
 from multipaxos.machines.execution.flushes import cleared_by, flushed_by
 from multipaxos.machines.execution.pipelined import for_brief_reads
@@ -90,7 +97,9 @@ def apply_link(
     if isinstance(link, Updates):
         return _apply_updates(snapshot, number, link, machine, sessions_max, known)
     if isinstance(link, Founding):
-        return Effect(snapshot.replaced(charter=charter_of(link)))
+        charter = charter_of(link)
+        machine.of_version(version_of_machine(charter))  # Another founder may have newer code.
+        return Effect(snapshot.replaced(charter=charter))
     return Effect(snapshot.replaced(master=link) if isinstance(link, NewMaster) else snapshot)
 
 

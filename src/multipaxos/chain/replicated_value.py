@@ -52,6 +52,7 @@ from multipaxos.chain.messages import (
 )
 from multipaxos.chain.position import LOWEST_ORDINARY_NUMBER
 from multipaxos.chain.strategy import Strategy, StrategyError
+from multipaxos.machines.charter import version_of_machine
 from multipaxos.machines.state_machine import UnknownVersionError
 
 MASTERS_NUMBER = 1
@@ -364,6 +365,11 @@ class BaseReplicatedValue(LeaderHooks, JoiningHooks, CatchUpHooks, LongLinks):
         """Take over the state before a later *instance*, without the links that led to it."""
         assert instance > self.instance, "AppliedOnce: a chain never goes back"
         first, last = self.instance, instance - 1
+        try:
+            self.newest_machine.of_version(version_of_machine(snapshot.charter))
+        except UnknownVersionError as error:
+            self.halt(f"At link {last}, {error}")
+            return
         links = f"link {first}" if first == last else f"links {first} to {last}"
         text = literally(f"caught up with {links}")
         self.note(EventKind.CAUGHT_UP, text, instance=instance, value=snapshot.value)
