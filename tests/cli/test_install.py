@@ -16,7 +16,8 @@ import yaml
 from click.testing import Result
 from tests.cli.test_setup import THREE, files, in_a_folder, run  # noqa: F401 - a fixture
 
-from multipaxos.cli import certificates, install, install_checks
+from multipaxos.cli import certificates
+from multipaxos.cli.deployment import checks, install
 from multipaxos.cli.statuses import Found
 from multipaxos.client import NotReachableError
 from multipaxos.machines.versions.earlier import NEWEST_VERSION
@@ -61,7 +62,7 @@ def play(
         patch.setattr(install.Hosts, "update", update)
         patch.setattr(install, "RELOAD_SECONDS", 0)
         patch.setattr(install, "STEADY_SECONDS", 0)
-        patch.setattr(install_checks, "POLL_SECONDS", 0)
+        patch.setattr(checks, "POLL_SECONDS", 0)
         result = run(f"install main --wait 0.001 {words}")
     return "".join(visits), result
 
@@ -151,7 +152,7 @@ def test_the_machine_version_of_this_release_is_known() -> None:
     """Each new release needs its entry, or the next one could not refuse to go back to it."""
     major, minor, *_ = map(int, release().split(".")[:2])
 
-    assert install_checks.MACHINE_VERSIONS[major, minor] == NEWEST_VERSION
+    assert checks.MACHINE_VERSIONS[major, minor] == NEWEST_VERSION
 
 
 @pytest.mark.parametrize("codes, order", [({}, "abcABCP"), ({"B": 2}, "abcABp")])

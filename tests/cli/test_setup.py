@@ -11,7 +11,8 @@ import pytest
 from click.testing import CliRunner, Result
 from tests.docs.documents import blocks_in
 
-from multipaxos.cli import main, members, setup_plan
+from multipaxos.cli import main, members
+from multipaxos.cli.deployment import plan
 from multipaxos.configuration.config import load_config
 from multipaxos.configuration.former_servers import read_former_servers
 from multipaxos.configuration.password_hash import hash_password, matches
@@ -25,8 +26,8 @@ THREE = "A=10.0.0.1 B=10.0.0.2,b.example.org C=10.0.0.3"
 def in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Work in an empty folder, with quick hashes and no servers."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(setup_plan, "hash_password", lambda text: hash_password(text, cost=1))
-    monkeypatch.setattr("multipaxos.cli.setup.ask_all", lambda _: {})
+    monkeypatch.setattr(plan, "hash_password", lambda text: hash_password(text, cost=1))
+    monkeypatch.setattr("multipaxos.cli.deployment.setup.ask_all", lambda _: {})
 
 
 def run(line: str) -> Result:
@@ -404,7 +405,7 @@ def test_removing_a_server_that_serves_says_what_follows(monkeypatch: pytest.Mon
     """That is how a drill begins. A dead or retired server is removed without a word."""
     run(f"setup main {THREE}")
     found = {"B": {"phase": "serving"}, "C": {"phase": "removed"}}
-    monkeypatch.setattr("multipaxos.cli.setup.ask_all", lambda _: found)
+    monkeypatch.setattr("multipaxos.cli.deployment.setup.ask_all", lambda _: found)
 
     said = run("setup main --remove B --remove C").stderr
 

@@ -8,6 +8,7 @@ __all__ = ["main"]
 
 
 CLI, VALUES, INSTRUMENTS = "multipaxos.cli", "multipaxos.cli.values", "multipaxos.instruments.cli"
+DEPLOYMENT = "multipaxos.cli.deployment"
 
 
 SECTIONS = {
@@ -28,8 +29,8 @@ SECTIONS = {
         "cluster": (INSTRUMENTS, "Run a whole cluster on this machine."),
     },
     "For operators, to run a cluster": {
-        "setup": (CLI, "Make the files of a secured cluster, or change them."),
-        "install": (CLI, "Bring the hosts up to date with those files."),
+        "setup": (DEPLOYMENT, "Make the files of a secured cluster, or change them."),
+        "install": (DEPLOYMENT, "Bring the hosts up to date with those files."),
         "server": (CLI, "Run one server until Ctrl+C."),
         "status": (CLI, "Show the state of each server."),
         "users": (CLI, "Show or edit the users, their passwords and their rights."),

@@ -6,9 +6,9 @@ from pathlib import Path
 import click
 
 from multipaxos.cli.connections import client_config, login_options
+from multipaxos.cli.deployment.folder import how_to_spread
 from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import FILE, config_option, timeout_option
-from multipaxos.cli.setup_folder import how_to_spread
 from multipaxos.cli.statuses import answered, ask_everybody
 from multipaxos.cli.targets import Targets
 from multipaxos.cli.whole_file import write_secret

@@ -162,7 +162,7 @@ def _addresses(
 
 def _strike_from_set_up(targets: Targets, uid: str) -> None:
     """If the configuration is that of a set-up, remove the former member *uid* there too."""
-    from multipaxos.cli.setup_folder import SetUp, is_set_up
+    from multipaxos.cli.deployment.folder import SetUp, is_set_up
 
     path = targets.config.path
     # Behind an address in --via, there may be another cluster.

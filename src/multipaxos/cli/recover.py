@@ -186,7 +186,7 @@ def _link_at(targets: Targets, uid: str) -> int:
 
 def write_down(targets: Targets, successor: Successor) -> None:
     """Keep later commands, and the clients of a set-up, from going back to an earlier chain."""
-    from multipaxos.cli.setup_folder import SetUp, is_set_up
+    from multipaxos.cli.deployment.folder import SetUp, is_set_up
 
     targets.chain_record().note(successor)
     if targets.is_listed and (path := targets.config.path) and is_set_up(path.parent):

@@ -8,10 +8,10 @@ from typing import TypeVar
 
 import click
 
+from multipaxos.cli.deployment.folder import how_to_spread
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.output import table_lines
 from multipaxos.cli.parameters import FILE, file_option, refuse_options
-from multipaxos.cli.setup_folder import how_to_spread
 from multipaxos.cli.whole_file import taking_turns, write_secret
 from multipaxos.configuration import users as users_file
 from multipaxos.configuration.password import read_password

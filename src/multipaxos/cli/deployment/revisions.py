@@ -9,7 +9,7 @@ revision's name depends on all earlier ones, so editing an old copy does not mak
 from datetime import UTC, datetime
 from hashlib import sha256
 
-from multipaxos.cli.setup_plan import REQUIREMENTS, Files
+from multipaxos.cli.deployment.plan import REQUIREMENTS, Files
 
 DIGITS = 16
 NOT_COUNTED = (".sh", ".service", ".chain", ".chains", ".old", REQUIREMENTS)

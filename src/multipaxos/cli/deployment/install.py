@@ -8,11 +8,11 @@ from pathlib import Path
 import click
 
 from multipaxos.chain.succession import origin_of
-from multipaxos.cli import install_checks as checks
 from multipaxos.cli.alarms import names
 from multipaxos.cli.connections import login_options
-from multipaxos.cli.entry import BadInputError, FailedError
-from multipaxos.cli.install_hosts import (
+from multipaxos.cli.deployment import checks
+from multipaxos.cli.deployment.folder import SetUp
+from multipaxos.cli.deployment.hosts import (
     EXIT_NEEDS_RESTART,
     EXIT_OF_SSH,
     EXIT_OLD_FOLDER,
@@ -21,8 +21,8 @@ from multipaxos.cli.install_hosts import (
     Hosts,
     apply_to_pods,
 )
+from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.parameters import FilePath, option, refuse_options, seconds_option, server_of
-from multipaxos.cli.setup_folder import SetUp
 from multipaxos.cli.statuses import Found, answered, successor_in
 from multipaxos.cli.whole_file import taking_turns
 from multipaxos.configuration.advice import quoted

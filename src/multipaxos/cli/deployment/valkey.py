@@ -6,9 +6,9 @@ import tomllib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from multipaxos.cli import setup_plan as plan
+from multipaxos.cli.deployment import plan
+from multipaxos.cli.deployment.proxies import FORWARDER, LEASE, ProxyHost
 from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.setup_proxies import FORWARDER, LEASE, ProxyHost
 from multipaxos.configuration import users
 from multipaxos.configuration.address import Address, parse_address
 from multipaxos.configuration.password_hash import hash_password, make_password

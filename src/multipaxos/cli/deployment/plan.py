@@ -10,9 +10,9 @@ from typing import TypeAlias
 from zipfile import BadZipFile, ZipFile
 
 from multipaxos.cli.certificates import make_ca
+from multipaxos.cli.deployment.proxies import ProxyHost
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import CONFIG_VARIABLE, must_be
-from multipaxos.cli.setup_proxies import ProxyHost
 from multipaxos.configuration import cluster_key, users
 from multipaxos.configuration.config import ServerConfig, tables_of
 from multipaxos.configuration.password_hash import hash_password, make_password
@@ -30,11 +30,13 @@ REVISIONS = "revisions"
 WHEEL = re.compile(r"multipaxos-[\w.+-]+\.whl")
 STATE_DIRECTORY = "/var/lib/multipaxos"
 
-TEMPLATES = Path(__file__).with_name("setup_files")
+TEMPLATES = Path(__file__).with_name("templates")
 UNIT = "multipaxos@.service"
 PROXY_UNIT = "multipaxos-proxy.service"
-LOCK = "runtime.txt"
-CHECKOUT = Path(__file__).parents[3]
+LOCK = "multipaxos/cli/setup_files/runtime.txt"
+"""Where a wheel has its locked dependencies. Every release looks there in the wheels of others."""
+SITE_PACKAGES = Path(__file__).parents[3]
+CHECKOUT = Path(__file__).parents[4]
 
 
 def mode_of(name: str) -> int:
@@ -95,7 +97,7 @@ def proxy_files(name: str, proxy: ProxyHost, reloaded: Files, wheel: str) -> Fil
         NAME=[name], ROLE=["proxy"], WHEEL=[wheel], USERS=[], RELOADED=reloaded, READ_AT_START=[]
     )
     # It has its own copy of the program, because a server on its host is restarted at another time.
-    unit = template(PROXY_UNIT, "packaging/systemd")
+    unit = template(PROXY_UNIT)
     unit = unit.replace("/opt/multipaxos/", "/opt/multipaxos-proxy/")
     options = f" --listen {proxy.listen} --metrics {proxy.metrics}"
     unit = re.sub(r"(?m)^ExecStart=.*", lambda line: line[0] + options, unit)
@@ -117,21 +119,23 @@ def requirements_of(wheel: bytes | None) -> bytes:
     if wheel is not None:
         try:
             with ZipFile(io.BytesIO(wheel)) as files:
-                if (name := f"multipaxos/cli/{TEMPLATES.name}/{LOCK}") in files.namelist():
-                    return files.read(name)
+                if LOCK in files.namelist():
+                    return files.read(LOCK)
         except BadZipFile as error:
             raise BadInputError("The wheel is damaged: give --wheel another one.") from error
-    return template(LOCK, "requirements").encode()
+    installed = SITE_PACKAGES / LOCK
+    path = installed if installed.exists() else CHECKOUT / "requirements" / installed.name
+    return path.read_text(encoding="utf-8").encode()
 
 
 def _unit() -> str:
     """Return the shipped unit, without what the configuration says in a set-up."""
-    text = template(UNIT, "packaging/systemd")
+    text = template(UNIT)
     text = re.sub(r"#.*\nEnvironment=MULTIPAXOS_HOLD_VERSION=1\n", "", text)
     return re.sub(r" --config (\S+).*", rf"\nEnvironment={CONFIG_VARIABLE}=\1", text)
 
 
-def template(name: str, home: str = "") -> str:
-    """Return the shipped file *name*. An editable install may have it in the checkout's *home*."""
-    folder = TEMPLATES if (TEMPLATES / name).exists() else CHECKOUT / home
+def template(name: str) -> str:
+    """Return the shipped file *name*. An editable install has some units in the checkout."""
+    folder = TEMPLATES if (TEMPLATES / name).exists() else CHECKOUT / "packaging/systemd"
     return (folder / name).read_text(encoding="utf-8")

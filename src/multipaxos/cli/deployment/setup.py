@@ -11,22 +11,11 @@ from typing import Any
 
 import click
 
-from multipaxos.cli import setup_kubernetes as kubernetes
-from multipaxos.cli import setup_plan as plan
 from multipaxos.cli.connections import client_config
-from multipaxos.cli.entry import BadInputError
-from multipaxos.cli.parameters import (
-    CONFIG_VARIABLE,
-    FilePath,
-    file_option,
-    must_be,
-    number_option,
-    option,
-    refuse_options,
-)
-from multipaxos.cli.setup_config import Servers
-from multipaxos.cli.setup_folder import SetUp, read_file
-from multipaxos.cli.setup_proxies import (
+from multipaxos.cli.deployment import kubernetes, plan
+from multipaxos.cli.deployment.config import Servers
+from multipaxos.cli.deployment.folder import SetUp, read_file
+from multipaxos.cli.deployment.proxies import (
     CONFIRMED,
     LEASE,
     LISTEN,
@@ -36,6 +25,16 @@ from multipaxos.cli.setup_proxies import (
     VALKEY,
     Proxies,
     ProxyHost,
+)
+from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.parameters import (
+    CONFIG_VARIABLE,
+    FilePath,
+    file_option,
+    must_be,
+    number_option,
+    option,
+    refuse_options,
 )
 from multipaxos.cli.statuses import answered, ask_all
 from multipaxos.cli.targets import Targets

@@ -14,15 +14,20 @@ from pathlib import Path
 from typing import Self
 
 from multipaxos.chain.succession import Successor
-from multipaxos.cli import setup_kubernetes as kubernetes
-from multipaxos.cli import setup_plan as plan
-from multipaxos.cli import setup_proxies, setup_valkey
 from multipaxos.cli.certificates import Pair, hosts_of, issue, why_untrusted
+from multipaxos.cli.deployment import kubernetes, plan, valkey
+from multipaxos.cli.deployment.config import DERIVED, Servers, for_servers, listing
+from multipaxos.cli.deployment.proxies import (
+    PROXIES,
+    PROXY,
+    VALKEY,
+    Proxies,
+    parse_proxies,
+    written,
+)
+from multipaxos.cli.deployment.revisions import revised
 from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.cli.parameters import read_user_text
-from multipaxos.cli.setup_config import DERIVED, Servers, for_servers, listing
-from multipaxos.cli.setup_proxies import PROXIES, PROXY, VALKEY, Proxies, parse_proxies
-from multipaxos.cli.setup_revisions import revised
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import chain_record
 from multipaxos.configuration import former_servers
@@ -146,12 +151,12 @@ class SetUp:
 
     def list_proxies(self, proxies: Proxies) -> None:
         """List just these *proxies*."""
-        self.pending[PROXIES] = setup_proxies.written(proxies).encode()
-        if self.valkeys and not self._has(setup_valkey.PASSWORD):
+        self.pending[PROXIES] = written(proxies).encode()
+        if self.valkeys and not self._has(valkey.PASSWORD):
             users_file = "".join(self._originals(self.config.users_file))
-            first = setup_valkey.first_files(users_file, self._read)
-            if self._has(setup_valkey.SETTINGS):
-                del first[setup_valkey.SETTINGS]
+            first = valkey.first_files(users_file, self._read)
+            if self._has(valkey.SETTINGS):
+                del first[valkey.SETTINGS]
             self.pending |= first
 
     def follow(self, successor: Successor) -> None:
@@ -297,7 +302,7 @@ class SetUp:
             if proxy.role == PROXY:
                 own = plan.proxy_files(name, proxy, self._for_proxy(shared), wheel)
             else:
-                own = setup_valkey.host_files(
+                own = valkey.host_files(
                     name, proxy, self._for_proxy(shared), self._read_for_keeper, wheel
                 )
             files |= {f"{name}/{each}": contents for each, contents in (own | program).items()}
@@ -312,8 +317,8 @@ class SetUp:
         return files | {folder + plan.REVISIONS: revisions for folder in folders}
 
     def _read_for_keeper(self, name: str) -> bytes:
-        is_edited = name == setup_valkey.SETTINGS and name not in self.pending
-        return (is_edited and setup_valkey.with_named_files(self.folder)) or self._read(name)
+        is_edited = name == valkey.SETTINGS and name not in self.pending
+        return (is_edited and valkey.with_named_files(self.folder)) or self._read(name)
 
     def _revised(self, files: plan.Files) -> bytes:
         return revised(self._read(plan.REVISIONS) if self._has(plan.REVISIONS) else b"", files)

@@ -9,10 +9,10 @@ from typing import Self
 
 import yaml
 
+from multipaxos.cli.deployment.config import DERIVED, Servers
+from multipaxos.cli.deployment.plan import CLIENTS, Files, template
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import must_be
-from multipaxos.cli.setup_config import DERIVED, Servers
-from multipaxos.cli.setup_plan import CLIENTS, Files, template
 
 KUSTOMIZATION = "kustomization.yaml"
 """The operator's own file. The other manifests are derived."""

@@ -11,11 +11,11 @@ from dataclasses import dataclass
 
 import click
 
-from multipaxos.cli import setup_plan as plan
 from multipaxos.cli.connections import client_config
+from multipaxos.cli.deployment import plan
+from multipaxos.cli.deployment.folder import SetUp, read_file
+from multipaxos.cli.deployment.revisions import follows
 from multipaxos.cli.entry import BadInputError, FailedError, sentence
-from multipaxos.cli.setup_folder import SetUp, read_file
-from multipaxos.cli.setup_revisions import follows
 from multipaxos.cli.statuses import Found, survey
 from multipaxos.cli.targets import TIMEOUT_SECONDS, Targets
 from multipaxos.configuration.users import changes_between, parse_users, read_users

@@ -5,8 +5,8 @@ import time
 from collections.abc import Callable, Sequence
 
 from multipaxos.cli.alarms import names, why_users_ignored, witnesses_of
+from multipaxos.cli.deployment.folder import SetUp
 from multipaxos.cli.entry import FailedError
-from multipaxos.cli.setup_folder import SetUp
 from multipaxos.cli.statuses import Found, answered, newest_of, voters_of
 from multipaxos.client import ClientError
 from multipaxos.configuration.advice import quoted
