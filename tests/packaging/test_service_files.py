@@ -55,3 +55,13 @@ def test_systemd_understands_its_unit(tmp_path: Path, unit: Path) -> None:
 
     assert (verified.returncode, verified.stderr) == (0, "")
     assert exposed.returncode == 0, exposed.stdout
+
+
+def test_the_keeper_is_confined_like_the_proxy() -> None:
+    """A restriction that is added to one unit is not forgotten in the other."""
+    keeper = ROOT / "src/multipaxos/cli/deployment/templates/multipaxos-valkey.service"
+    texts = [unit.read_text(encoding="utf-8") for unit in (keeper, PROXY_UNIT)]
+
+    of_keeper, of_proxy = (text[text.index("CapabilityBoundingSet=") :] for text in texts)
+
+    assert of_keeper == of_proxy

@@ -5,6 +5,7 @@ import re
 import tomllib
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from string import Template
 
 from multipaxos.cli.deployment import plan
 from multipaxos.cli.deployment.proxies import FORWARDER, LEASE, ProxyHost
@@ -46,7 +47,7 @@ def host_files(
     name: str, host: ProxyHost, of_clients: plan.Files, read: Callable[[str], bytes], wheel: str
 ) -> plan.Files:
     """Return the files of *host*. *of_clients* are those that a proxy would get."""
-    options = f" --listen {host.listen} --metrics {host.metrics}"
+    options = f"--listen {host.listen} --metrics {host.metrics}"
     reloaded, at_start = dict(of_clients), {}
     if host.role == FORWARDER:
         options += " --forward-only"
@@ -74,7 +75,8 @@ def host_files(
         RELOADED=reloaded,
         READ_AT_START=at_start,
     )
-    return reloaded | at_start | {"install.sh": script, UNIT: _unit(options).encode()}
+    unit = Template(plan.template(UNIT)).substitute(options=options)
+    return reloaded | at_start | {"install.sh": script, UNIT: unit.encode()}
 
 
 def with_named_files(folder: Path) -> bytes | None:
@@ -110,15 +112,3 @@ def _files_in(folder: Path, directive: Directive) -> list[Path]:
     """Return the files of the set-up that *directive* names. Any other must be on the hosts."""
     paths = matches(folder, directive.value.removeprefix(f"{ETC}/"))
     return [path for path in paths if path.is_relative_to(folder) and path.is_file()]
-
-
-def _unit(options: str) -> str:
-    """Return the proxy's unit, changed to run a keeper with these *options*."""
-    unit = plan.template(plan.PROXY_UNIT, "packaging/systemd")
-    unit = re.sub(r"(?m)^#.*\n|^RuntimeDirectory=.*\n", "", unit).replace("proxy", "valkey")
-    unit = unit.replace("/opt/multipaxos/", "/opt/multipaxos-valkey/")
-    more = (
-        f"{options}\nWorkingDirectory={ETC}\n"
-        "# Only the keeper gets SIGTERM: it needs its Valkey to hand over.\nKillMode=mixed"
-    )
-    return re.sub(r"(?m)^ExecStart=.*", lambda line: line[0] + more, unit).lstrip()
