@@ -422,3 +422,16 @@ def test_a_folder_with_only_new_servers_is_for_a_restore() -> None:
     assert "members add" not in said
     assert "restore --copy" in said
     assert said.endswith("  multipaxos install main D\n")
+
+
+def test_comments_in_the_list_of_proxies_stay() -> None:
+    """They survive a new proxy and a removal, also in a file that Windows has saved."""
+    run(f"setup main {THREE} --proxy p=10.0.1.1 --proxy q=10.0.1.2")
+    path = Path("main/proxies.toml")
+    text = path.read_text().replace("[q]", "# The shop\n[q]")
+    path.write_text(text, encoding="utf-8-sig", newline="\r\n")
+
+    run("setup main --remove p --proxy r=10.0.1.3")
+
+    assert "# The shop\n[q]" in path.read_text()
+    assert ("[p]" in path.read_text(), "[r]" in path.read_text()) == (False, True)

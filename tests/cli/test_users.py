@@ -151,7 +151,7 @@ def test_edits_keep_comments_and_permissions(tmp_path: Path) -> None:
     stamp, _, text = path.read_text().partition("\n")
     assert stamp.startswith("# edition ")
     assert text == (
-        '# Ops\n[users.ann]\nwrite = ["w/*"]\nadmin = true\n# till May\n\n# Cron\n'
+        '# Ops\n[users.ann]\n# till May\nwrite = ["w/*"]\nadmin = true\n\n# Cron\n'
         '[users.bob]  # ticket 7\n\n[users.eve]\ncertificates = ["eve.example.org"]\n'
     )
     assert path.stat().st_mode & 0o777 == 0o640

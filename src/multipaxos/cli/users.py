@@ -12,6 +12,7 @@ from multipaxos.cli.deployment.folder import how_to_spread
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.output import table_lines
 from multipaxos.cli.parameters import FILE, file_option, refuse_options
+from multipaxos.cli.toml_edits import with_user
 from multipaxos.cli.whole_file import taking_turns, write_secret
 from multipaxos.configuration import users as users_file
 from multipaxos.configuration.password import read_password
@@ -143,7 +144,7 @@ def _edit(path: Path, action: str, name: str, given: User, password_path: Path |
         shown = None if password_path else password
     if action == "remove":
         del after[name]
-    _save(path, users_file.edited(text, after, name), before=text)
+    _save(path, with_user(text, name, after.get(name)), before=text)
     if shown is not None:
         click.echo(f"The new password of {name}, which is shown only once:", err=True)
         click.echo(shown)

@@ -14,12 +14,11 @@ import json
 import re
 import tomllib
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
 from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.password_hash import is_hash
@@ -193,41 +192,26 @@ def _read_databases(found: object, key: str) -> tuple[int, ...]:
 
 
 def written(users: Users) -> str:
-    """Return the text of a file with *users*."""
+    """Return the text of a file with *users*. Their digest depends on it, so it never changes."""
     tables = [_table(name, user) for name, user in users.items()]
     return "\n".join([HEADING, *(tables or ["[users]\n"])])
 
 
-def edited(text: str, users: Users, name: str) -> str:
-    """
-    Return *text* changed to hold *users*, which differ from its own only in the user *name*.
-
-    Only that user's lines change, so comments stay. If that fails, the file is written anew.
-    """
-    lines, is_own = list[str](), False
-    table = _table(name, users[name]) if name in users else ""
-    for line in re.findall(r".*\n|.+", text):
-        if line.lstrip().startswith("["):
-            is_own = re.sub(r"""[\s"']|#.*""", "", line) == f"[users.{name}]"
-            if is_own:
-                lines, table = [*lines, table], ""
-        if not is_own or line.lstrip()[:1] in ("", "#"):
-            lines.append(line)
-    changed = f"{''.join(lines).rstrip()}\n\n{table}".rstrip() + "\n"
-    with suppress(ConfigError):
-        if parse_users(changed) == users:
-            return changed
-    return written(users)
-
-
-def _table(name: str, user: User) -> str:
-    values = asdict(user)
+def table_of(user: User) -> dict[str, object]:
+    """Return the keys and values that describe *user* in the file."""
+    values: dict[str, Any] = {
+        key: list(one) if type(one) is tuple else one for key, one in asdict(user).items()
+    }
     for key in ("read", "write"):
         values[key] = [f"{prefix}*" for prefix in values[key]]
     if user.databases == tuple(DATABASES):
         values["databases"] = "*"
     usual = asdict(User())  # Earlier releases refuse a file that names databases.
-    values = {key: one for key, one in values.items() if getattr(user, key) != usual[key]}
+    return {key: one for key, one in values.items() if getattr(user, key) != usual[key]}
+
+
+def _table(name: str, user: User) -> str:
+    values = table_of(user)
     # TOML reads these values as JSON writes them, except for the character DEL.
     lines = [f"{key} = {json.dumps(one, ensure_ascii=False)}" for key, one in values.items()]
     heading = f'[users."{name}"]' if {".", "@"} & {*name} else f"[users.{name}]"

@@ -23,7 +23,7 @@ from multipaxos.cli.deployment.proxies import (
     VALKEY,
     Proxies,
     parse_proxies,
-    written,
+    with_proxies,
 )
 from multipaxos.cli.deployment.revisions import revised
 from multipaxos.cli.entry import BadInputError, writing
@@ -38,6 +38,7 @@ from multipaxos.configuration.config import Config, load_config, read_config
 from multipaxos.configuration.pem import read_certificates, read_pair
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.configuration.users import read_users
+from multipaxos.text_file import decoded
 
 CONFIG_LENGTH_MAX = 2**20
 CHAIN = chain_record.beside(Path(plan.CONFIG)).name
@@ -131,8 +132,7 @@ class SetUp:
     @property
     def proxies(self) -> Proxies:
         """The proxies that it installs."""
-        has_some = self._has(PROXIES)
-        return parse_proxies(self._read(PROXIES).decode("utf-8-sig", "replace") if has_some else "")
+        return parse_proxies(self._proxies_text())
 
     @property
     def valkeys(self) -> dict[str, list[str]]:
@@ -151,7 +151,8 @@ class SetUp:
 
     def list_proxies(self, proxies: Proxies) -> None:
         """List just these *proxies*."""
-        self.pending[PROXIES] = written(proxies).encode()
+        text = with_proxies(self._proxies_text(), proxies)
+        self.pending[PROXIES] = text.encode(errors="surrogateescape")
         if self.valkeys and not self._has(valkey.PASSWORD):
             users_file = "".join(self._originals(self.config.users_file))
             first = valkey.first_files(users_file, self._read)
@@ -347,6 +348,9 @@ class SetUp:
         """Return those of *paths* that are at the folder's top. Any other is the host's affair."""
         names = [path.name for path in paths if path and path.parent == self.folder]
         return {name: self._read(name) for name in names}
+
+    def _proxies_text(self) -> str:
+        return decoded(self._read(PROXIES)).read() if self._has(PROXIES) else ""
 
     def _wheels_in(self, *folders: str) -> Iterator[Path]:
         for name in folders:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from typing import TypeAlias
 
+from multipaxos.cli.toml_edits import edited
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.limits import is_uid
 from multipaxos.configuration.toml_values import read_table
@@ -44,14 +45,18 @@ def parse_proxies(text: str) -> Proxies:
         raise ConfigError(f"in {PROXIES}: {error}") from error
 
 
-def written(proxies: Proxies) -> str:
-    """Return the text of a file with these *proxies*."""
-    lines = [HEADING]
+def with_proxies(text: str, proxies: Proxies) -> str:
+    """Return the file's *text* with just these *proxies*. Those that it has stay as they are."""
+    listed, text = parse_proxies(text), text or HEADING
     for name, proxy in proxies.items():
-        # Earlier releases refuse the keys that they do not know.
-        values = [each for each in asdict(proxy).items() if each not in DEFAULTS.items()]
-        lines += [f"\n[{name}]\n", *(f'{key} = "{one}"\n' for key, one in values)]
-    return "".join(lines)
+        if name not in listed:
+            # Earlier releases refuse the keys that they do not know.
+            values = [each for each in asdict(proxy).items() if each not in DEFAULTS.items()]
+            text = edited(text, (name,), dict(values))
+    for name in listed:
+        if name not in proxies:
+            text = edited(text, (name,), None)
+    return text
 
 
 def _proxy_in(value: object, name: str) -> ProxyHost:

@@ -1,18 +1,20 @@
 """The files of the hosts that run ``multipaxos valkey``. ``proxies.toml`` lists those hosts too."""
 
 import os
-import re
 import tomllib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from string import Template
 
 from multipaxos.cli.deployment import plan
+from multipaxos.cli.deployment.config import without_login
 from multipaxos.cli.deployment.proxies import FORWARDER, LEASE, ProxyHost
 from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.toml_edits import with_user
 from multipaxos.configuration import users
 from multipaxos.configuration.address import Address, parse_address
 from multipaxos.configuration.password_hash import hash_password, make_password
+from multipaxos.text_file import decoded
 from multipaxos.trace import printable
 from multipaxos.valkey.config_file import ORIGIN, Directive, directives_in, matches, users_in
 
@@ -21,12 +23,11 @@ PASSWORD = "valkey.password"  # noqa: S105 - the name of a file
 SETTINGS = "valkey.conf"
 UNIT = "multipaxos-valkey.service"
 ETC = "/etc/multipaxos-valkey"
-_LOGIN = r"(?m)^\s*client_(user|password_file)\s*=.*\n"
 
 
 def first_files(users_file: str, read: Callable[[str], bytes]) -> plan.Files:
     """Return the operator's files for a first Valkey: its settings, and its user in the cluster."""
-    text = read(users_file).decode("utf-8-sig", "replace") if users_file else ""
+    text = decoded(read(users_file)).read() if users_file else ""
     known = users.parse_users(text) if users_file else {}
     if not users_file or USER in known:
         raise BadInputError(
@@ -37,7 +38,7 @@ def first_files(users_file: str, read: Callable[[str], bytes]) -> plan.Files:
     user = users.User(passwords=(hash_password(password),), write=("valkey/",))
     settings = f"# The settings of Valkey, on all its hosts.\nrequirepass {make_password()}\n"
     return {
-        users_file: users.edited(text, {**known, USER: user}, USER).encode(),
+        users_file: with_user(text, USER, user).encode(),
         PASSWORD: f"{password}\n".encode(),
         SETTINGS: settings.encode(),
     }
@@ -56,7 +57,7 @@ def host_files(
         config = of_clients[plan.CONFIG].decode()
         reloaded.pop(Path(tomllib.loads(config).get("client_password_file", "")).name, None)
         login = f'client_user = "{USER}"\nclient_password_file = "{PASSWORD}"\n'
-        reloaded[plan.CONFIG] = (login + re.sub(_LOGIN, "", config)).encode()
+        reloaded[plan.CONFIG] = (login + without_login(config)).encode()
         reloaded[PASSWORD] = read(PASSWORD)
         reloaded |= {each: read(f"{name}/{each}") for each in plan.CERTIFICATE}
         at_start = {SETTINGS: read(SETTINGS)}
