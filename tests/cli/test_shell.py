@@ -19,6 +19,7 @@ from multipaxos.cli.hints import usage_hint
 from multipaxos.cli.results import in_quotes, result_lines
 from multipaxos.cli.shell_prompt import NameCompleter, still_to_type
 from multipaxos.cli.shell_words import words_of
+from multipaxos.client.fixed_texts import kind_of
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import Failure
 
@@ -119,10 +120,10 @@ def test_hints_name_what_is_wrong() -> None:
     """How a command is written is told where that helps, and only there."""
     known = {"SET": SET}
 
-    assert usage_hint("SET", "Syntax error.", known) == f" Usage: {SET}"
-    assert usage_hint("SET", "Value is not an integer.", known) == ""
-    assert usage_hint("FLY", "Unknown command 'FLY'.", known) == " Known commands: SET."
-    assert usage_hint("FLY", "Unknown command 'FLY'.", {}) == ""
+    assert usage_hint("SET", kind_of("syntax error"), known) == f" Usage: {SET}"
+    assert usage_hint("SET", kind_of("no such key 'syntax error'"), known) == ""
+    assert usage_hint("FLY", kind_of("unknown command 'FLY'"), known) == " Known commands: SET."
+    assert usage_hint("FLY", kind_of("unknown command 'FLY'"), {}) == ""
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,8 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from multipaxos.chain.links import NOT_PROPOSED
+from multipaxos.chain.links import NOT_PROPOSED, Code
+from multipaxos.cli.alarms import is_refusal
 from multipaxos.client import (
     AuthenticationError,
     BadArgumentError,
@@ -18,6 +19,7 @@ from multipaxos.client import (
     OtherServerError,
     ProtocolError,
     Refused,
+    RefusedError,
     Request,
     RequestID,
     Unknown,
@@ -395,3 +397,48 @@ def test_a_repeated_request_keeps_its_id() -> None:
         assert client.repeat(request) == NOT_PROPOSED
 
     assert len(requests) == 2
+
+
+@pytest.mark.parametrize(
+    "replies",
+    [
+        [b"-REFUSED:BUSY in other words\r\n"],
+        [
+            b"-ERR wrong number of arguments for 'multipaxos|recover' command\r\n",
+            b"-REFUSED it asks the other members first: it has just started\r\n",
+        ],
+    ],
+    ids=["today", "release 0.8"],
+)
+def test_a_recovery_that_must_wait_has_a_code(replies: list[bytes]) -> None:
+    """The caller need not read the server's words."""
+    with talking_to(LINK, *replies) as (client, _), pytest.raises(RefusedError) as refused:
+        client.go_on_alone("chain")
+
+    assert refused.value.code is Code.BUSY
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        b"-REFUSED:NO_MEMORY in other words\r\n",
+        b"-REFUSED this server's memory has no room for a larger state: delete keys\r\n",
+    ],
+    ids=["today", "release 0.8"],
+)
+def test_a_lack_of_memory_has_a_code(error: bytes) -> None:
+    """A keeper goes by it."""
+    with talking_to(LINK, error) as (client, _):
+        assert client.propose("x").code == "NO_MEMORY"
+
+
+def test_the_name_of_a_host_does_not_make_an_error_one_of_tls() -> None:
+    """Otherwise a stopped server would count as running."""
+    stopped = Client([("certificates.invalid", 1)], connect=_raising(ConnectionRefusedError()))
+    with stopped, pytest.raises(NotReachableError) as down:
+        stopped.status()
+    tls_only = b"-ERR this server takes clients with TLS only\r\n"
+    with talking_to(tls_only) as (client, _), pytest.raises(NotReachableError) as running:
+        client.status()
+
+    assert (is_refusal(down.value), is_refusal(running.value)) == (False, True)

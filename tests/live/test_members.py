@@ -13,6 +13,7 @@ from tests.live.cluster import SETTINGS, WAIT_SECONDS_MAX
 from tests.live.growing import GrowingCluster, Writer
 
 from multipaxos import cli, connect
+from multipaxos.chain.links import Code
 from multipaxos.chain.settings import Settings
 from multipaxos.chain.succession import Successor
 from multipaxos.client import Client, CommandError, RefusedError, reconfiguration
@@ -20,7 +21,6 @@ from multipaxos.client.chain_record import beside, text_of
 from multipaxos.configuration.config import Config
 from multipaxos.embedding import ReplicatedValue
 from multipaxos.instruments.cli.processes import loopback_servers, wait_until
-from multipaxos.runtime.node.majority import STILL_ASKING
 
 pytestmark = [pytest.mark.live, pytest.mark.usefixtures("forked")]
 
@@ -186,7 +186,7 @@ def refusal_to_go_on_alone(cluster: GrowingCluster, uid: str) -> str:
             with pytest.raises(RefusedError) as refused:
                 connection.go_on_alone(chain, timeout_seconds=WAIT_SECONDS_MAX)
         found.append(str(refused.value))
-        return not found[-1].startswith(STILL_ASKING)
+        return refused.value.code is not Code.BUSY
 
     assert wait_until(has_asked, seconds=WAIT_SECONDS_MAX), found[-1]
     return found[-1]

@@ -23,12 +23,15 @@ from multipaxos.chain.links import (
 )
 from multipaxos.configuration.address import Address
 from multipaxos.front_end.commands import resp
+from multipaxos.front_end.commands.relayed import Answer
 from multipaxos.front_end.port import connection as client_connection
 from multipaxos.front_end.port.connection import READ_AHEAD_BYTES
+from multipaxos.front_end.requests.interface import must_divide
 from multipaxos.front_end.role import Role
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.state_machine import Result
 from multipaxos.machines.texts import value_of
+from multipaxos.runtime.node.admission import SHORT_OF_MEMORY
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.serving.backups import BACKUP_SECONDS_MAX, BACKUPS_MAX
 
@@ -75,6 +78,14 @@ def test_json_has_packed_values_only_for_a_client_that_asks(count: int, *, is_pa
 @pytest.mark.parametrize(
     "outcome, code, words",
     [
+        (
+            SHORT_OF_MEMORY,
+            "NO_MEMORY",
+            (
+                "REFUSED{} this server's memory has no room for a larger state: delete keys, or "
+                "give it more"
+            ),
+        ),
         (busy("7 wait"), "BUSY", "REFUSED{} busy: 7 wait"),
         (
             NOT_PROPOSED,
@@ -397,6 +408,10 @@ def test_recover_requires_the_name_of_the_current_chain() -> None:
 
     refusal = client.ask("MULTIPAXOS", "RECOVER", "other")
     assert refusal == f"-REFUSED server A keeps chain {old}, not other"
+    assert client.ask("MULTIPAXOS", "RECOVER", old, "CODES").startswith("-REFUSED:BUSY ")
+    client.ask("MULTIPAXOS", "CODES")  # As clients up to release 0.8 do, which read the words.
+    refusal = client.ask("MULTIPAXOS", "RECOVER", old)
+    assert refusal.startswith("-REFUSED it asks the other members first")
     while (reply := client.ask("MULTIPAXOS", "RECOVER", old)).startswith("-REFUSED"):
         assert cluster.reactor.seconds() < 60, reply
         cluster.run(1)
@@ -867,3 +882,12 @@ def test_watchers_take_turns_and_get_batched_changes() -> None:
     service.server.change_log.take(Changes(link=10, changes=(("k", "10"),)))
     service.clock.advance(0)
     assert watchers[0][1].take().count(b"change") == 1
+
+
+def test_a_lack_of_memory_reaches_a_proxy_without_its_code() -> None:
+    """Proxies up to release 0.8 cannot decode it. A pipeline is divided with or without it."""
+    answer = Answer.of(1, SHORT_OF_MEMORY)
+
+    assert answer.code is None
+    assert must_divide(answer.outcome())
+    assert must_divide(SHORT_OF_MEMORY)

@@ -84,9 +84,11 @@ class Code(StrEnum):
     """A cause that a client acts on. Clients up to release 0.4 go by the reason's words instead."""
 
     BUSY = "BUSY"
-    """The server is overloaded: try again after a pause."""
+    """The server is overloaded, or not ready for this yet: try again after a pause."""
     NOT_MEMBER = "NOT_MEMBER"
     """The server does not vote: ask a member."""
+    NO_MEMORY = "NO_MEMORY"
+    """The state would outgrow the server's memory: delete keys first."""
     FORGOTTEN = "FORGOTTEN"
     """The request is older than all that the chain remembers: no server can tell more."""
     NOT_PROPOSED = "NOT_PROPOSED"

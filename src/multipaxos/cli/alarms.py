@@ -9,7 +9,6 @@ from typing import Any
 from rich.text import Text
 
 from multipaxos.cli.entry import sentence
-from multipaxos.cli.failures import ABOUT_TLS
 from multipaxos.cli.statuses import Found, answered, has_vote, voters_of
 from multipaxos.client import ClientError, NotReachableError, OtherServerError
 from multipaxos.trace import printable
@@ -78,7 +77,7 @@ def witnesses_of(uid: str, found: Found) -> list[str]:
 def is_refusal(answer: object) -> bool:
     """Tell whether *answer* is an error that shows a running server, such as a wrong password."""
     if isinstance(answer, NotReachableError):
-        return any(word in str(answer) for word in ABOUT_TLS)
+        return answer.is_about_tls
     return isinstance(answer, ClientError) and not isinstance(answer, OtherServerError)
 
 

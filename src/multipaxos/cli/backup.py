@@ -17,7 +17,7 @@ from multipaxos.cli.statuses import Found, answered, ask_all, ask_everybody, sur
 from multipaxos.cli.targets import ClientCommand, Server, Targets, client_options
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import Client, ClientError
-from multipaxos.machines.declaring.syntax import SYNTAX
+from multipaxos.client.fixed_texts import ErrorKind, kind_of
 from multipaxos.runtime.storage.backup_file import (
     NOTES,
     POSSIBLY_BEHIND,
@@ -130,15 +130,15 @@ def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[Header, in
             assert copy.header is not None, "a backup has a first line"
             return copy.header, copy.size
     first = next(iter(errors.values()))
-    if stale and str(first).endswith(SYNTAX):
+    if stale and kind_of(first) is ErrorKind.SYNTAX:
         said = "is too old for --stale: start it with this release, and try again"
         raise NoResultError("refused", f"No backup was made: {next(iter(errors))} {said}.")
     turnout = None if stale else turnout_of(survey(targets)[1])
     if turnout is not None and turnout.spare < 0:
         said = f"No backup was made, because the majority is lost: {turnout.in_words()}"
         raise NoResultError("unreachable", f"{said}. {AFTER_LOST_MAJORITY}") from first
-    told = "; ".join(f"{uid}: {error}" for uid, error in errors.items())
-    raise failure_of(type(first)(told), is_read=True) from first
+    first.args = ("; ".join(f"{uid}: {error}" for uid, error in errors.items()),)
+    raise failure_of(first, is_read=True) from first
 
 
 def _best_survivor(targets: Targets) -> Mapping[str, Server]:

@@ -12,7 +12,14 @@ from multipaxos.cli.parameters import config_option, server_of, timeout_option
 from multipaxos.cli.printing import tell
 from multipaxos.cli.requests import check_texts
 from multipaxos.cli.targets import Targets
-from multipaxos.client import ClientError, NotReachableError, OtherServerError, Refused
+from multipaxos.client import (
+    ClientError,
+    CommandError,
+    NotReachableError,
+    OtherServerError,
+    Refused,
+)
+from multipaxos.client.calls import error_of
 from multipaxos.trace import printable
 
 
@@ -58,9 +65,9 @@ def client(
     except ClientError as error:
         raise FailedError(f"Server {uid}: {error}.") from error
     match outcome:
-        case Refused(reason=reason) if reason.startswith("ERR "):
+        case Refused() if isinstance(refusal := error_of(outcome), CommandError):
             raise FailedError(
-                f"refused: {reason.removeprefix('ERR ')}. These servers do not hold a single "
+                f"refused: {refusal}. These servers do not hold a single "
                 "value: use 'multipaxos set KEY VALUE', or 'multipaxos execute COMMAND'."
             )
         case Refused(reason=reason):

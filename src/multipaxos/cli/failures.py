@@ -25,11 +25,9 @@ from multipaxos.client import (
     RefusedError,
     UnknownOutcomeError,
 )
+from multipaxos.client.fixed_texts import without_arguments
 from multipaxos.configuration.advice import with_options
 from multipaxos.trace import printable
-
-ABOUT_TLS = ("TLS", "certificate")
-"""Words that mark an error as a TLS problem, not a stopped server or a wrong address."""
 
 
 class NoResultError(FailedError):
@@ -90,7 +88,7 @@ def failure_of(error: ClientError, *, is_read: bool = False) -> NoResultError:  
                 " Are the servers running, and are these their client addresses? Choose others "
                 "with --via or --config."
             )
-            if any(word in str(error) for word in ABOUT_TLS):
+            if error.is_about_tls:
                 advice = ""
             return NoResultError(
                 "unreachable", f"No server answered, so nothing was done: {error}.{advice}"
@@ -105,9 +103,7 @@ def failure_of(error: ClientError, *, is_read: bool = False) -> NoResultError:  
             advice = " Try again." if error.code is Code.BUSY else ""
             return NoResultError("refused", f"refused, nothing was changed: {error}.{advice}")
         case CommandError():
-            # Redis repeats the arguments, which the user has just typed.
-            said, _, _ = str(error).partition(", with args beginning with")
-            return NoResultError("command", _sentence(said), EXIT_USAGE)
+            return NoResultError("command", _sentence(without_arguments(error)), EXIT_USAGE)
         case AuthenticationError():
             return NoResultError("password", _about_password(error), EXIT_USAGE)
         case OtherServerError():

@@ -10,11 +10,10 @@ from multipaxos.cli.entry import EXIT_USAGE, BadInputError
 from multipaxos.cli.failures import NoResultError
 from multipaxos.cli.targets import EXPLANATION_SECONDS_MAX, Targets
 from multipaxos.client import ClientError, CommandError, Value
+from multipaxos.client.fixed_texts import ErrorKind, kind_of, with_phase_fields
 from multipaxos.trace import printable
 
 PATIENCE_SECONDS = 1.0
-NO_CHAIN = "no memory: waiting for "
-"""How the phase of a server without a chain begins; the servers that it waits for follow."""
 
 
 @contextmanager
@@ -27,7 +26,7 @@ def wait_explained(targets: Targets) -> Iterator[None]:
             return
         with suppress(ClientError, OSError), targets.client() as client:
             status = client.status(timeout_seconds=EXPLANATION_SECONDS_MAX)
-            sentence = _why_waiting(str(status.get("uid")), str(status.get("phase")))
+            sentence = _why_waiting(str(status.get("uid")), with_phase_fields(status)["waits_for"])
             if sentence is not None and not is_done.is_set():
                 click.echo(printable(sentence), err=True)
 
@@ -38,23 +37,22 @@ def wait_explained(targets: Targets) -> Iterator[None]:
         is_done.set()
 
 
-def _why_waiting(uid: str, phase: str) -> str | None:
-    """Return the explanation if server *uid*, in this *phase*, waits for a founder."""
-    missing = phase.removeprefix(NO_CHAIN)
-    if missing in (phase, "nobody"):
+def _why_waiting(uid: str, awaited: list[str]) -> str | None:
+    """Return the explanation if server *uid* cannot begin without the *awaited* servers."""
+    if not awaited:
         return None
+    missing = ", ".join(awaited)
     return (
         f"waiting: server {uid} has no state yet, and has not heard from {missing}. "
         f"A new cluster needs all its servers for its first start: start {missing}."
     )
 
 
-def usage_hint(name: str, error: str, usages: Mapping[str, str]) -> str:
-    """Return what to add to an *error* about the form of the command *name*; nothing if unknown."""
-    said = error.lower()
-    if name in usages and ("wrong number" in said or "syntax error" in said):
+def usage_hint(name: str, kind: ErrorKind | None, usages: Mapping[str, str]) -> str:
+    """Return what to add to an error of this *kind* about the command *name*, if anything."""
+    if name in usages and kind in (ErrorKind.ARGUMENT_COUNT, ErrorKind.SYNTAX):
         return f" Usage: {usages[name]}"
-    if "unknown command" in said and usages:
+    if kind is ErrorKind.UNKNOWN_COMMAND and usages:
         return f" Known commands: {', '.join(usages)}."
     return ""
 
@@ -65,7 +63,7 @@ def keys_explained(value: Value, key: str | None) -> Iterator[None]:
     try:
         yield
     except CommandError as error:
-        is_about_form = str(error).startswith(("wrong number of arguments", "unknown command"))
+        is_about_form = kind_of(error) in (ErrorKind.ARGUMENT_COUNT, ErrorKind.UNKNOWN_COMMAND)
         sentence = _about_keys(value, key) if is_about_form else None
         if sentence is None:
             raise

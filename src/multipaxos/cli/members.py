@@ -15,9 +15,9 @@ from multipaxos.cli.parameters import T, host_and_port, refuse_options, seconds_
 from multipaxos.cli.printing import tell
 from multipaxos.cli.requests import asking
 from multipaxos.cli.targets import Targets, client_options
-from multipaxos.client import ClientError, CommandError, Member, RefusedError, Value
-from multipaxos.client.member_list import NO_MEMBERS
-from multipaxos.client.reconfiguration import AFTERWARDS, JUST_NOW
+from multipaxos.client import ClientError, Member, Value
+from multipaxos.client.member_list import NoMembersError
+from multipaxos.client.reconfiguration import NoQuorumError, QuorumAtRiskError
 from multipaxos.configuration.address import Address, ConfigError
 from multipaxos.configuration.advice import quoted
 from multipaxos.runtime.codec import is_uid
@@ -25,11 +25,11 @@ from multipaxos.trace import printable
 
 POLL_SECONDS = 0.1
 HINTS = {
-    AFTERWARDS: (
+    QuorumAtRiskError: (
         "--force makes the change anyway. If the cluster can then decide nothing, only "
         "'multipaxos recover' helps, and that may lose values."
     ),
-    JUST_NOW: (
+    NoQuorumError: (
         "Restart the members that do not answer. If they are gone for good, use 'multipaxos "
         "recover'."
     ),
@@ -190,15 +190,10 @@ def ask_chain(targets: Targets, ask: Callable[[Value], T], *, is_read: bool = Fa
             try:
                 if turns_left <= 0 or _serves(value):
                     return ask(value)
-            except RefusedError as error:
-                for reason, hint in HINTS.items():
-                    if str(error).startswith(reason):
-                        said = f"refused, and certainly not done: {error}. {hint}"
-                        raise NoResultError("refused", said) from error
-                raise
-            except CommandError as error:
-                if str(error) != NO_MEMBERS:
-                    raise
+            except (NoQuorumError, QuorumAtRiskError) as error:
+                said = f"refused, and certainly not done: {error}. {HINTS[type(error)]}"
+                raise NoResultError("refused", said) from error
+            except NoMembersError as error:
                 if time.monotonic() > deadline:
                     if value.status()["chain"]:
                         raise

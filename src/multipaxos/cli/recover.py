@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from composable_paxos import LOWEST, ProposalID
+from multipaxos.chain.links import Code
 from multipaxos.chain.succession import Successor
 from multipaxos.cli.alarms import names
 from multipaxos.cli.entry import EXIT_NOT_DONE, BadInputError, FailedError
@@ -25,8 +26,9 @@ from multipaxos.cli.statuses import (
 )
 from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, OtherServerError, RefusedError
+from multipaxos.client.fixed_texts import with_phase_fields
 from multipaxos.configuration.address import ConfigError, address_or_none
-from multipaxos.runtime.node.majority import STILL_ASKING, enough_answer
+from multipaxos.runtime.node.majority import enough_answer
 from multipaxos.trace.unplain import parse_proposal
 
 ASKING_SECONDS_MAX = 30.0
@@ -121,8 +123,9 @@ def _refuse_if_enough(
     keeping: Mapping[str, Mapping[str, Any]], found: Mapping[str, Mapping[str, Any]]
 ) -> None:
     voters, quorums = voters_of(keeping.values())
-    phases = ("serving", "cut off", "sitting out")
-    asked = {uid for uid, status in found.items() if status["phase"].startswith(phases)}
+    asked = {
+        uid for uid, each in found.items() if has_vote(each) or with_phase_fields(each)["sits_out"]
+    }
     heard = {uid for status in keeping.values() for uid in status.get("hears", ())}
     there = [uid for uid in voters if uid in asked | heard]
     if quorums.can_decide(there):
@@ -208,7 +211,7 @@ def _go_on_alone(targets: Targets, best: str, chain: str) -> str:
                 try:
                     return client.go_on_alone(chain, timeout_seconds=targets.timeout_seconds)
                 except RefusedError as error:
-                    if not str(error).startswith(STILL_ASKING) or time.monotonic() > deadline:
+                    if error.code is not Code.BUSY or time.monotonic() > deadline:
                         raise
                 time.sleep(PAUSE_SECONDS)
     except ClientError as error:

@@ -10,6 +10,7 @@ from multipaxos.cli.hints import keys_explained, usage_hint, wait_explained
 from multipaxos.cli.targets import Targets
 from multipaxos.client import ClientError, Value
 from multipaxos.client.calls import chosen_in
+from multipaxos.client.fixed_texts import ErrorKind, kind_of
 from multipaxos.machines.texts import length_of, text_from
 
 
@@ -66,7 +67,8 @@ def execute_any(
     except ClientError as error:
         failure = failure_of(error)
         if failure.kind == "command":
-            is_unknown = hint and "unknown command" in failure.message.lower()
-            more = hint if is_unknown else usage_hint(name, failure.message, targets.usages())
+            kind = kind_of(error)
+            is_unknown = hint and kind is ErrorKind.UNKNOWN_COMMAND
+            more = hint if is_unknown else usage_hint(name, kind, targets.usages())
             failure = NoResultError("command", failure.message + more, EXIT_USAGE)
         raise failure from error

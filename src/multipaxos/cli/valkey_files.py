@@ -15,7 +15,8 @@ from multipaxos.cli.entry import BadInputError, FailedError
 from multipaxos.cli.failures import failure_of
 from multipaxos.cli.inspect import reading
 from multipaxos.cli.whole_file import whole_file
-from multipaxos.client import AuthenticationError, ClientError, CommandError, RefusedError
+from multipaxos.client import AuthenticationError, ClientError, CommandError
+from multipaxos.client.fixed_texts import refused_user
 from multipaxos.machines.keyspace.databases import split_name
 from multipaxos.machines.texts import bytes_of
 from multipaxos.valkey import transfer
@@ -77,9 +78,7 @@ async def check_login(options: KeeperOptions, *, writes: bool, may_wait: bool = 
         async with await options.connect() as store:
             await (store.delete if writes else store.exists)(Keys(options.name).probe)
     except ClientError as error:
-        is_final = isinstance(error, AuthenticationError | CommandError) or (
-            isinstance(error, RefusedError) and "NOPERM" in str(error)
-        )
+        is_final = isinstance(error, AuthenticationError | CommandError) or refused_user(error)
         if is_final or not may_wait:
             raise failure_of(error, is_read=True) from error
 

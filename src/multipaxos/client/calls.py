@@ -122,7 +122,7 @@ def chosen_in(outcome: Outcome) -> Chosen:
         case Chosen():
             return outcome
         case Refused():
-            raise _error_of(outcome)
+            raise error_of(outcome)
         case _:
             raise UnknownOutcomeError(outcome.reason)
 
@@ -232,7 +232,8 @@ def _unexpected(result: object) -> ProtocolError:
     )
 
 
-def _error_of(refusal: Refused) -> OutcomeError | AuthenticationError:
+def error_of(refusal: Refused) -> OutcomeError | AuthenticationError:
+    """Return the exception that stands for *refusal*."""
     match refusal.reason.partition(" "):
         case "ERR", _, why:
             return CommandError(why)

@@ -21,12 +21,13 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
+from multipaxos.client.fixed_texts import ErrorKind, kind_of
 from multipaxos.client.member_list import read_member_list, with_members
 from multipaxos.client.reconfiguration import FIRST_PAUSE_SECONDS, absent_voters
 from multipaxos.client.servers import ID_LENGTH_MAX, Endpoint, Identity, Servers, check_name
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import finish
-from multipaxos.client.wire import Request, code_in, pack, refusal_of
+from multipaxos.client.wire import Request, outcome_of, pack, refusal_of
 from multipaxos.system.clock import boot_seconds
 
 HEARING_SECONDS = 1.0
@@ -197,10 +198,14 @@ class Client:
         is gone for good. Writes that only the lost servers had are lost too.
 
         Raises RefusedError if a majority of the members still answers. RefusedError is also raised
-        while the server is still probing the members; in that case, call this method again.
+        while the server is still probing the members; its code is then BUSY: call this again.
         Raises UnknownOutcomeError if the request was sent, but not answered.
         """
-        return self._ask("RECOVER", chain, timeout_seconds=timeout_seconds, is_query=False).decode()
+        request = ("MULTIPAXOS", "RECOVER", chain)
+        reply = self._reply_to(pack(*request, "CODES"), timeout_seconds, is_query=False)
+        if kind_of(reply) is ErrorKind.ARGUMENT_COUNT:  # A server up to release 0.8.
+            reply = self._reply_to(pack(*request), timeout_seconds, is_query=False)
+        return _bytes_in(reply).decode()
 
     def hand_over(self, uid: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> None:
         """
@@ -211,7 +216,7 @@ class Client:
         was sent, but not answered.
         """
         reply = self._reply_to(pack("MULTIPAXOS", "HANDOVER", uid), timeout_seconds, is_query=False)
-        if isinstance(reply, hiredis.ReplyError) and "unknown subcommand" in str(reply):
+        if kind_of(reply) is ErrorKind.UNKNOWN_SUBCOMMAND:
             raise RefusedError("the master's version cannot hand over: upgrade it first")
         if isinstance(reply, hiredis.ReplyError):
             raise ProtocolError(f"the server answered: {reply}")
@@ -261,11 +266,8 @@ class Client:
         await self._session.shell.send(request.packed(), deadline)
         return request
 
-    def _ask(self, *arguments: str | int, timeout_seconds: float, is_query: bool = True) -> bytes:
-        reply = self._reply_to(pack("MULTIPAXOS", *arguments), timeout_seconds, is_query=is_query)
-        if isinstance(reply, bytes):
-            return reply
-        raise ProtocolError(f"the server answers: {reply}")
+    def _ask(self, *arguments: str | int, timeout_seconds: float) -> bytes:
+        return _bytes_in(self._reply_to(pack("MULTIPAXOS", *arguments), timeout_seconds))
 
     def _answer_to(self, packed: bytes, timeout_seconds: float) -> Any:
         """Repeat a query until its reply is not nil. An error reply raises RefusedError."""
@@ -286,9 +288,17 @@ class Client:
                 raise UnknownOutcomeError(str(error)) from error
             # A query changes nothing, so it does not matter whether the server received it.
             raise NotReachableError(str(error)) from error
-        if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(("REFUSED ", "NOPERM ")):
-            raise RefusedError(str(reply).removeprefix("REFUSED "), code=code_in(reply))
+        if isinstance(reply, hiredis.ReplyError) and str(reply).startswith(("REFUSED", "NOPERM ")):
+            refusal = outcome_of(reply)
+            assert isinstance(refusal, Refused), "its first word says so"
+            raise RefusedError(refusal.reason, code=refusal.code)
         return reply
+
+
+def _bytes_in(reply: object) -> bytes:
+    if isinstance(reply, bytes):
+        return reply
+    raise ProtocolError(f"the server answers: {reply}")
 
 
 def _usages(reply: Any) -> Iterator[tuple[str, str]]:

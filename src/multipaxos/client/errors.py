@@ -33,6 +33,11 @@ class BadArgumentError(ClientError, ValueError):
 class NotReachableError(ClientError):
     """No server could be reached; nothing was sent."""
 
+    def __init__(self, *arguments: object, is_about_tls: bool = False) -> None:
+        """Create the error. *is_about_tls* means that a server runs, but TLS with it fails."""
+        super().__init__(*arguments)
+        self.is_about_tls = is_about_tls
+
 
 class AuthenticationError(ClientError):
     """The password is missing or wrong; nothing was done."""

@@ -19,6 +19,10 @@ NO_MEMBERS = (
 )
 
 
+class NoMembersError(CommandError):
+    """The server that was asked does not know the cluster's members yet."""
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
     """A member of the cluster, or a server that was added and is expected to become one."""
@@ -78,7 +82,7 @@ def with_members(member_list: MemberList) -> MemberList:
     It has no members if an older release created the cluster and the upgrade is not complete.
     """
     if not member_list.members:
-        raise CommandError(NO_MEMBERS)
+        raise NoMembersError(NO_MEMBERS)
     return member_list
 
 

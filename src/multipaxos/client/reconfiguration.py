@@ -19,11 +19,12 @@ from composable_paxos import Quorums
 from multipaxos.chain.links import Chosen, Outcome
 from multipaxos.client.calls import chosen_in
 from multipaxos.client.errors import CommandError, RefusedError
+from multipaxos.client.fixed_texts import ErrorKind, kind_of
 from multipaxos.client.member_list import Member, MemberList, read_member_list, with_members
 from multipaxos.client.session import ClientSession
 from multipaxos.client.wire import pack
 from multipaxos.machines import charter
-from multipaxos.machines.charter import CHANGED_MEANWHILE, MULTIPAXOS, Charter, Rules
+from multipaxos.machines.charter import MULTIPAXOS, Charter, Rules
 from multipaxos.machines.state_machine import Command, Failure
 
 NEAR_LINKS = 1000
@@ -32,16 +33,7 @@ FIRST_PAUSE_SECONDS = 0.05
 LONGEST_PAUSE_SECONDS = 0.5
 PATIENCE_SECONDS_MAX = 5.0
 """The longest wait for the members to answer a probe, even if the call's timeout is longer."""
-JUST_NOW = "nothing can be decided just now"
-"""The start of the error message if too few members answer even before the change is made."""
-AFTERWARDS = "nothing could be decided after this change"
-"""The start of the error message for a change that would leave too few members that answer."""
 PENDING = "another change of the members is pending"
-CONFLICT = CHANGED_MEANWHILE.partition("{")[0]
-"""
-The start of the error message that a server returns if the members or rules have changed since the
-caller read them.
-"""
 
 Reconfiguration: TypeAlias = tuple[str, ...]
 """
@@ -97,8 +89,8 @@ async def reconfigure(
     seen = await server.read_members(asks_around=not force)
     if not force:
         await _check(server, change, patience_seconds)
-    elif reason := _why_premature(change, seen):
-        raise RefusedError(reason)
+    elif refusal := _why_premature(change, seen):
+        raise refusal
     basis, known = charter_of(seen), seen.members
     outcome = await server.execute(_command_of(change, basis.since, known))
     while _is_conflict(outcome):
@@ -129,11 +121,19 @@ def charter_of(member_list: MemberList) -> Charter:
     return Charter(members=members, rules=Rules(**known.rules), since=known.since)
 
 
+class NoQuorumError(RefusedError):
+    """Too few members answer, even before the change."""
+
+
+class QuorumAtRiskError(RefusedError):
+    """Too few members would answer after the change."""
+
+
 def why_unsafe(
     change: Reconfiguration, member_list: MemberList, *, heard_seconds: float
-) -> str | None:
+) -> RefusedError | None:
     """
-    Return the reason why *change* is unsafe, or None if it is safe.
+    Return the error that says why *change* is unsafe, or None if it is safe.
 
     A change is unsafe if too few members answer to form a quorum, either before or after it. A
     member that has been silent for longer than *heard_seconds* counts as not answering. A new
@@ -147,30 +147,31 @@ def why_unsafe(
         raise CommandError(result.text.removeprefix("ERR "))
     assert after is not None, "amend never removes a charter"
     reasons = dict(absent_voters(member_list, heard_seconds))
-    for quorums, when in (
-        (before.quorums, JUST_NOW),
-        (after.quorums, AFTERWARDS),
-        (_expected_quorums(after), AFTERWARDS),
-    ):
+    for quorums in (before.quorums, after.quorums, _expected_quorums(after)):
         there = [uid for uid in quorums.acceptors if uid not in reasons]
         if not quorums.can_decide(there):
             missing = (reasons[uid] for uid in sorted(quorums.acceptors & reasons.keys()))
             needed = max(quorums.promise_size, quorums.accept_size)
-            return (
-                f"{when}: {needed} of {', '.join(sorted(quorums.acceptors))} must answer, and "
+            why = (
+                f"{needed} of {', '.join(sorted(quorums.acceptors))} must answer, and "
                 f"{'; '.join(missing)}"
             )
+            if quorums == before.quorums:
+                return NoQuorumError(f"nothing can be decided just now: {why}")
+            return QuorumAtRiskError(f"nothing could be decided after this change: {why}")
     return None
 
 
-def _why_premature(change: Reconfiguration, member_list: MemberList) -> str | None:
+def _why_premature(change: Reconfiguration, member_list: MemberList) -> RefusedError | None:
     """Return why *change* must wait until an added server has caught up; None if it need not."""
     known = charter_of(member_list)
     expected = {member.uid for member in known.members} - set(known.voters)
     subject = change[3] if change[1] == "REPLACE" else change[2]
     if change[0] != "MEMBERS" or not expected or subject in expected:
         return None
-    return f"{PENDING} ({known.in_words()}): wait until that server votes, or remove it"
+    return RefusedError(
+        f"{PENDING} ({known.in_words()}): wait until that server votes, or remove it"
+    )
 
 
 async def _check(server: Access, change: Reconfiguration, patience_seconds: float) -> None:
@@ -182,10 +183,10 @@ async def _check(server: Access, change: Reconfiguration, patience_seconds: floa
         waited += pause
         member_list = await server.read_members(asks_around=True)
         unsafe = why_unsafe(change, member_list, heard_seconds=waited)
-        if (reason := _why_premature(change, member_list) or unsafe) is None:
+        if (refusal := _why_premature(change, member_list) or unsafe) is None:
             return
         if waited >= min(patience_seconds, PATIENCE_SECONDS_MAX):
-            raise RefusedError(reason)
+            raise refusal
         pause = min(2 * pause, LONGEST_PAUSE_SECONDS)
 
 
@@ -211,7 +212,7 @@ def _is_conflict(outcome: Outcome) -> bool:
     return (
         isinstance(outcome, Chosen)
         and isinstance(outcome.result, Failure)
-        and outcome.result.text.startswith(CONFLICT)
+        and kind_of(outcome.result.text) is ErrorKind.CONFLICT
     )
 
 

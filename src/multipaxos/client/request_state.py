@@ -11,6 +11,7 @@ from multipaxos.client.errors import (
     RefusedError,
 )
 from multipaxos.client.servers import Endpoint, Servers, shown
+from multipaxos.client.tls_errors import is_about_tls
 from multipaxos.client.wire import outcome_of
 
 SETTLED = (Code.FORGOTTEN, Code.NOT_PROPOSED, Code.SUPERSEDED)
@@ -36,6 +37,7 @@ class RequestState:
         """The newest refusal from any server."""
         self._reasons: dict[Endpoint, str] = {}
         """For each server, why the last attempt there gave no outcome."""
+        self._has_tls_failed = False
 
     def is_hopeless(self, server: Endpoint, error: ClientError, servers: Servers) -> bool:
         """Record that *error* prevented sending to *server*; return whether to stop trying."""
@@ -53,6 +55,7 @@ class RequestState:
 
     def not_sent(self, server: Endpoint, error: Exception) -> None:
         """Record that *server* could not be asked."""
+        self._has_tls_failed |= is_about_tls(error)
         if isinstance(error.__cause__, TimeoutError):
             # Time ran out during this attempt. An earlier attempt's error says more, so keep that.
             self._reasons.setdefault(server, str(error))
@@ -102,7 +105,8 @@ class RequestState:
         """Return the error that tells why no server could be asked."""
         if self._reasons and self.strangers == self._reasons.keys():
             return OtherServerError("; ".join(self._reasons.values()))
-        return NotReachableError(self._all_reasons() or "there was no time left to ask a server")
+        reason = self._all_reasons() or "there was no time left to ask a server"
+        return NotReachableError(reason, is_about_tls=self._has_tls_failed)
 
     def _all_reasons(self) -> str:
         return "; ".join(f"{shown(server)}: {why}" for server, why in self._reasons.items())

@@ -23,11 +23,13 @@ from multipaxos.client.errors import (
     ProtocolError,
     RefusedError,
 )
+from multipaxos.client.fixed_texts import ErrorKind, kind_of
 from multipaxos.client.master_route import MOVE_SECONDS_MAX, MOVE_SHARE_MAX, MasterRoute
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.request_state import RequestState
 from multipaxos.client.servers import NAME_LENGTH_MAX, Attempts, Endpoint, Servers, shown
 from multipaxos.client.shell import Shell
+from multipaxos.client.tls_errors import is_about_tls
 from multipaxos.client.wire import (
     Request,
     Words,
@@ -62,13 +64,6 @@ LEARN_SECONDS = 5.0
 
 SLOWEST_BYTES_A_SECOND = 2**20
 """The lowest expected speed of a server. A large command gets extra time at this rate."""
-
-TURNED_AWAY = {
-    "ERR max number of clients": "it has too many clients",
-    "ERR this server takes clients with TLS only": "it takes clients with TLS only: write "
-    "rediss://HOST:PORT",
-}
-"""How a server's error begins when it rejects a connection, mapped to a reason for the user."""
 
 
 def new_name(name: str) -> str:
@@ -228,17 +223,20 @@ class ClientSession:
     async def meet_first(self, *, deadline: float) -> None:
         """Make sure that a server is connected, trying each one at most once."""
         attempts = self._attempts(deadline)
-        reasons = []
+        reasons, has_tls_failed = [], False
         for servers_left in reversed(range(len(self.servers.endpoints))):
             server, share = attempts.next(self.server)
             try:
                 await self.attend(server, deadline=share if servers_left else deadline)
             except NotReachableError as error:
                 reasons.append(f"{shown(server)}: {error}")
+                has_tls_failed |= error.is_about_tls
                 attempts.tried.add(server)
             else:
                 return
-        raise NotReachableError("; ".join(reasons) or "there is no server to ask")
+        raise NotReachableError(
+            "; ".join(reasons) or "there is no server to ask", is_about_tls=has_tls_failed
+        )
 
     # -- one server --------------------------------------------------------------------------------
 
@@ -293,7 +291,7 @@ class ClientSession:
             if is_due or ((self.servers.chain or self.servers.record) and not is_usable):
                 await self._learn(server, deadline=deadline)
         except NoReplyError as error:
-            raise NotReachableError(str(error)) from error
+            raise NotReachableError(str(error), is_about_tls=is_about_tls(error)) from error
         except ClientError:
             self.shell.disconnect()
             raise
@@ -443,6 +441,9 @@ def _check_selection(reply: Any) -> None:
 
 
 def _check_admission(reply: Any) -> None:
-    for beginning, meaning in TURNED_AWAY.items():
-        if str(reply).startswith(beginning):
-            raise NotReachableError(meaning)
+    match kind_of(reply):
+        case ErrorKind.TOO_MANY_CLIENTS:
+            raise NotReachableError("it has too many clients")
+        case ErrorKind.TLS_ONLY:
+            reason = "it takes clients with TLS only: write rediss://HOST:PORT"
+            raise NotReachableError(reason, is_about_tls=True)

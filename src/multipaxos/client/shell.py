@@ -15,7 +15,7 @@ import hiredis
 
 from multipaxos.client.errors import ClosedError, NoReplyError, NotReachableError, ProtocolError
 from multipaxos.client.servers import Endpoint
-from multipaxos.client.tls_errors import why_refused
+from multipaxos.client.tls_errors import is_about_tls, why_refused
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
 
@@ -76,7 +76,7 @@ class Shell(ABC):
         try:
             self._connection = await self._dial(server, self._seconds_until(deadline))
         except (OSError, UnicodeError) as error:
-            raise NotReachableError(reason_of(error)) from error
+            raise NotReachableError(reason_of(error), is_about_tls=is_about_tls(error)) from error
         self._parser = hiredis.Reader(notEnoughData=INCOMPLETE)
         self._refuse_if_closed()  # The shell may have been closed while it connected.
 

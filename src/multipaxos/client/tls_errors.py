@@ -2,6 +2,8 @@
 
 from collections.abc import Mapping
 
+from multipaxos.client.errors import NoReplyError, NotReachableError
+
 WRONG_NAME = (62, 64)
 """OpenSSL's error codes for a certificate that does not match the host name or the IP address."""
 
@@ -55,3 +57,13 @@ def why_refused(error: Exception) -> str | None:
         return CERTIFICATE.get(code, f"its certificate is not accepted: {message}")
     reason = getattr(error, "reason", None)
     return None if reason is None else HANDSHAKE.get(reason, f"TLS fails: {reason}")
+
+
+def is_about_tls(error: object) -> bool:
+    """Tell whether *error* shows that a server runs, but that TLS with it fails."""
+    if isinstance(error, NotReachableError):
+        return error.is_about_tls
+    if isinstance(error, NoReplyError):
+        # With TLS 1.3, a server rejects a client's certificate only after the handshake.
+        error = error.__cause__
+    return isinstance(error, Exception) and why_refused(error) is not None

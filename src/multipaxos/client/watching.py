@@ -24,6 +24,7 @@ from multipaxos.client.errors import (
     OtherServerError,
     ProtocolError,
 )
+from multipaxos.client.fixed_texts import needs_built_in
 from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Servers
 from multipaxos.client.session import ClientSession
 from multipaxos.client.wire import (
@@ -37,7 +38,7 @@ from multipaxos.client.wire import (
     text_or_none,
 )
 from multipaxos.configuration.limits import END_OF_LINK
-from multipaxos.machines.state_machine import NEEDS_BUILT_IN, Failure
+from multipaxos.machines.state_machine import Failure
 
 SUBSCRIBE_SECONDS_MAX = 2.0
 """The time that a server gets to start a watch, before the client tries the next server."""
@@ -145,7 +146,7 @@ async def newest_link(
         try:
             return chosen_in(outcome).link
         except CommandError as error:
-            if key is not None and NEEDS_BUILT_IN not in str(error):
+            if key is not None and not needs_built_in(error):
                 raise
     # No read has worked, which is possible with a user's own state machine. So use the link that
     # the servers are working on: every change that is requested from now on will be in that link or

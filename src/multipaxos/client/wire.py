@@ -1,7 +1,6 @@
 """Encode requests as bytes, and decode replies into outcomes. Pure functions."""
 
 import json
-import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import repeat
@@ -11,6 +10,7 @@ import hiredis
 
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.client.errors import CommandError, ProtocolError, RefusedError
+from multipaxos.client.fixed_texts import ErrorKind, code_of_older_server, kind_of
 from multipaxos.machines.json_values import result_from_plain
 from multipaxos.machines.texts import as_given, bytes_of, each_text
 
@@ -24,18 +24,6 @@ ARGUMENT_BYTES_MAX = 64 * 1024 * 1024
 """
 The largest argument size, in bytes, that any server accepts. A cluster may have a lower limit,
 which it enforces with an error reply.
-"""
-
-WORDS_OF_OLDER_SERVERS = {
-    Code.BUSY: "REFUSED busy",
-    Code.NOT_MEMBER: r"REFUSED \S+ is not a member of the cluster: ask ",
-    Code.NOT_PROPOSED: "UNKNOWN it waited so long .* not proposed",
-    Code.FORGOTTEN: "UNKNOWN it waited so long",
-    Code.SUPERSEDED: "UNKNOWN a later request of this client",
-}
-"""
-Patterns that recognize each error by the start of its text, for servers up to release 0.4, which
-send no error codes.
 """
 
 _decoder = json.JSONDecoder()
@@ -140,7 +128,7 @@ def code_in(reply: object) -> Code | None:
     text = str(reply)
     if name := text.partition(" ")[0].partition(":")[2]:
         return Code.__members__.get(name)
-    return next((code for code, old in WORDS_OF_OLDER_SERVERS.items() if re.match(old, text)), None)
+    return code_of_older_server(text)
 
 
 def check_final(error: str) -> None:
@@ -149,10 +137,6 @@ def check_final(error: str) -> None:
         raise CommandError(error.removeprefix("ERR "))
     if error.startswith("NOPERM "):
         raise RefusedError(error)
-
-
-TOO_LONG = "ERR Protocol error: invalid bulk length"
-"""A server's error for an argument that exceeds its size limit."""
 
 
 def text_or_none(argument: Any) -> str | None:
@@ -190,7 +174,7 @@ def _outcome_of_error(text: str, code: Code | None) -> Outcome:
             return Refused(reason=reason, code=code)
         case "UNKNOWN":
             return Unknown(reason=reason, code=code)
-        case "ERR" if text == TOO_LONG:
+        case "ERR" if kind_of(text) is ErrorKind.TOO_LONG:
             return Refused(reason="the value is too large: it exceeds this cluster's limit")
         case "ERR" | "NOAUTH" | "NOPERM":
             return Refused(reason=text)

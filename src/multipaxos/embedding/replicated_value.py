@@ -2,7 +2,6 @@
 
 import json
 import logging
-import os
 import sys
 import warnings
 from collections import deque
@@ -41,7 +40,12 @@ from multipaxos.runtime.node.long_reads import BARRIER
 from multipaxos.runtime.node.status import is_dismissed
 from multipaxos.runtime.operations.cautions import why_unreachable
 from multipaxos.runtime.options import ServerOptions
-from multipaxos.runtime.ports import NotStartedError, StorageError
+from multipaxos.runtime.ports import (
+    HeldByOtherProcessError,
+    NotStartedError,
+    StorageError,
+    StorageOptionError,
+)
 from multipaxos.runtime.server import Server
 from multipaxos.runtime.storage import default_directory
 from multipaxos.system.clock import boot_seconds
@@ -189,13 +193,13 @@ class ReplicatedValue(AsyncMethods):
             try:
                 return self._start(event_loop)
             except (StorageError, NotStartedError) as error:
-                if self._waits_until is None and _is_held_by_another_process(error):
+                if self._waits_until is None and isinstance(error, HeldByOtherProcessError):
                     self._waits_until = boot_seconds() + PREDECESSOR_SECONDS_MAX
                     seconds = f"{PREDECESSOR_SECONDS_MAX:g} seconds"
                     self._warn(f"another process has its state; waiting {seconds} for that to end")
                 # The other process may close its sockets a moment after its files.
                 if self._waits_until is None or boot_seconds() > self._waits_until:
-                    if " --" in str(error):
+                    if isinstance(error, StorageOptionError):
                         error.add_note(OPTIONS_IN_PYTHON)
                     raise
             await event_loop.sleep(PAUSE_SECONDS_MAX)
@@ -486,11 +490,6 @@ class ReplicatedValue(AsyncMethods):
         server.change_log.close()
         for keep in tuple(self._open.values()):
             keep(Unknown(reason=f"the server stopped before the answer came: {reason}"))
-
-
-def _is_held_by_another_process(error: Exception) -> bool:
-    is_held = isinstance(error.__context__, BlockingIOError)
-    return is_held and f" process {os.getpid()}:" not in str(error)
 
 
 def _command_of(arguments: Sequence[Argument], server: Server) -> Command | Refused:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Self
 
+from multipaxos.client.fixed_texts import ErrorKind, kind_of
 from multipaxos.machines.collections.kinds import ELEMENT_BYTES_MAX, LARGE_BYTES_MAX
 from multipaxos.machines.collections.streams import is_entry_allowed
 from multipaxos.machines.declaring.syntax import KEY_CHARACTERS_MAX
@@ -58,7 +59,7 @@ class Limits:
             is_cluster=is_cluster,
             free_bytes=max(0, limit - used) if limit else None,
             value_bytes_max=int(target.setting("proto-max-bulk-len") or REDIS_VALUE_BYTES),
-            has_streams=not (is_error(length) and "unknown command" in str(length)),
+            has_streams=kind_of(length) is not ErrorKind.UNKNOWN_COMMAND,
             memory_bytes=int(info.get("total_system_memory", 0)),
         )
 

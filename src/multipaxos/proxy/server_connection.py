@@ -14,6 +14,7 @@ import hiredis
 from msgspec import DecodeError, msgpack
 
 from multipaxos.client.errors import ProtocolError
+from multipaxos.client.fixed_texts import ErrorKind, kind_of
 from multipaxos.client.member_list import read_member_list
 from multipaxos.client.servers import REST_SECONDS_MAX, Endpoint, Servers
 from multipaxos.client.session import SLOWEST_BYTES_A_SECOND
@@ -241,7 +242,7 @@ class ServerConnection:
         self.is_refused = why.startswith(("WRONGPASS", "NOAUTH"))
         if self.status is None:
             self._next_at += REFUSED_SECONDS if self.is_refused else REST_SECONDS_MAX
-        self.close(NOT_UPGRADED if why.startswith("ERR unknown subcommand") else why)
+        self.close(NOT_UPGRADED if kind_of(why) is ErrorKind.UNKNOWN_SUBCOMMAND else why)
         self._on_change()
 
     def note_activity(self) -> None:

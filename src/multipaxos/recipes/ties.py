@@ -6,7 +6,6 @@ hold is trusted for as long as the anchor is. A tie is for life: otherwise a req
 late could move a key to a lease that ends sooner than its holder believes.
 """
 
-import re
 from collections import OrderedDict
 from collections.abc import Sequence
 from itertools import islice
@@ -15,6 +14,7 @@ from math import inf
 from typing_extensions import override
 
 from multipaxos.client.errors import RefusedError
+from multipaxos.client.fixed_texts import refused_user
 from multipaxos.machines.keyspace.revocation import ANCHORS
 from multipaxos.recipes.calls import Call, offer
 from multipaxos.recipes.leases import ANCHOR, Hold, Leases, batches
@@ -64,9 +64,9 @@ class SessionLeases(Leases):
                 await self._take_anchor(ANCHORS, call)
             except RefusedError as error:
                 # The refusal names the user, which a client with a certificate does not know.
-                if not (refused := re.match(r"NOPERM user (\S+)", str(error))):
+                if not (user := refused_user(error)):
                     raise
-                await self._take_anchor(f"{ANCHORS}{refused[1]}/", call)
+                await self._take_anchor(f"{ANCHORS}{user}/", call)
         for some in batches(holds):
             with self._lock:
                 anchor = self._anchor

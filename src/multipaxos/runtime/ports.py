@@ -23,6 +23,14 @@ class StorageError(MultipaxosError):
     """The state cannot be read or made durable; the message says what to do about it."""
 
 
+class HeldByOtherProcessError(StorageError):
+    """Another process has locked the state."""
+
+
+class StorageOptionError(StorageError):
+    """The state does not suit the server's options. The message names them as commands do."""
+
+
 class NotStartedError(MultipaxosError):
     """The server cannot start; the message tells the operator why."""
 

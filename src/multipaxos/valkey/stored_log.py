@@ -22,7 +22,6 @@ from multipaxos.client import (
     RefusedError,
 )
 from multipaxos.front_end.log import Log
-from multipaxos.runtime.node.admission import SHORT_OF_MEMORY
 from multipaxos.valkey.errors import DamagedError, FencedError, FullError, KeeperError
 from multipaxos.valkey.records import (
     Head,
@@ -256,5 +255,5 @@ class StoredLog:
 
 def _is_out_of_room(error: ClientError) -> bool:
     if isinstance(error, RefusedError):
-        return SHORT_OF_MEMORY.reason in str(error)
+        return error.code == "NO_MEMORY"
     return isinstance(error, CommandError) and str(error).startswith("OOM")

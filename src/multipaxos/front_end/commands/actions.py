@@ -376,3 +376,7 @@ Queued: TypeAlias = tuple[()] | tuple["Queued", Action]
 
 class RefusedError(Exception):
     """The request is invalid; the message is the error reply."""
+
+
+class ArgumentCountError(RefusedError):
+    """The request has too few arguments, or too many."""

@@ -10,6 +10,7 @@ from typing import NamedTuple, TypeAlias
 
 from multipaxos.front_end.commands.actions import (
     Action,
+    ArgumentCountError,
     Ask,
     CommandRules,
     ConnectionState,
@@ -192,7 +193,7 @@ class Table(dict[str, dict[str, Entry]]):
                 raise RefusedError(f"ERR unknown subcommand '{shown(first)}'. {reason}".rstrip())
             request = request._replace(name=f"{request.name}|{subcommand}", arguments=arguments)
         if subcommand not in rows or not rows[subcommand].form.fits(len(request.arguments)):
-            raise RefusedError(
+            raise ArgumentCountError(
                 f"ERR wrong number of arguments for '{request.name.lower()}' command"
             )
         if not request.name.startswith(_WITH_MANY_ARGUMENTS):

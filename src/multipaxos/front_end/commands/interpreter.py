@@ -18,6 +18,7 @@ from multipaxos.front_end.commands import (
 )
 from multipaxos.front_end.commands.actions import (
     Action,
+    ArgumentCountError,
     Block,
     CommandRules,
     ConnectionState,
@@ -76,7 +77,7 @@ def interpret(request: Sequence[bytes], *, caller: ConnectionState, rules: Comma
         action = permitted(_interpret(known, request, as_of, rules), rights, rules.machine)
     except RefusedError as refused:
         action = resp.error(str(refused))
-        is_queued |= caller.queued is not None and str(refused).startswith("ERR wrong number")
+        is_queued |= caller.queued is not None and isinstance(refused, ArgumentCountError)
     return queue(action, caller) if is_queued else action
 
 

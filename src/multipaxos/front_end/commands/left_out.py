@@ -1,12 +1,7 @@
 """The Redis commands that are missing here. The error for each says which feature is missing."""
 
 _COMMANDS = {
-    "there are no functions here: use EVAL": "FCALL FCALL_RO FUNCTION",
     "there are no shards here": "ASKING CLUSTER READONLY READWRITE RESTORE-ASKING",
-    "only whole keys expire here": (
-        "HEXPIRE HEXPIREAT HEXPIRETIME HGETEX HPERSIST HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL "
-        "HSETEX HTTL"
-    ),
     "keys cannot be serialized here: use multipaxos migrate": "DUMP MIGRATE RESTORE",
     "every write is on a majority's disks before its reply": (
         "BGREWRITEAOF BGSAVE LASTSAVE SAVE WAITAOF"
@@ -14,18 +9,10 @@ _COMMANDS = {
     "users are kept in a file here": "ACL",
     "databases cannot be swapped here: use MOVE": "SWAPDB",
     "servers replicate by Paxos here": "FAILOVER PSYNC REPLCONF REPLICAOF SLAVEOF SYNC",
-    "there are no modules here": "MODULE",
-    "there is no client tracking here, so no client-side caching": (
-        "CLIENT|CACHING CLIENT|GETREDIR CLIENT|TRACKING CLIENT|TRACKINGINFO"
-    ),
-    "no key is evicted here": "CLIENT|NO-TOUCH",
     "a connection can only be closed here: use CLIENT KILL": (
         "CLIENT|NO-EVICT CLIENT|PAUSE CLIENT|UNBLOCK CLIENT|UNPAUSE"
     ),
     "every request gets its reply here": "CLIENT|REPLY",
-    "settings are kept in a file here, and there are no keyspace notifications": (
-        "CONFIG|REWRITE CONFIG|SET"
-    ),
     "Redis' diagnostics are missing here: use the metrics or the audit log": (
         "CONFIG|RESETSTAT DEBUG LATENCY LOLWUT MONITOR PFDEBUG PFSELFTEST SCRIPT|DEBUG"
     ),
@@ -33,13 +20,27 @@ _COMMANDS = {
     "strings cannot be compared here: use a script": "LCS",
     "its name is GETRANGE here": "SUBSTR",
 }
-_IN_VALKEY = ("functions", "whole keys", "modules", "tracking", "evicted", "notifications")
-"""Words in the reasons for which an application may need the real program instead."""
+_IN_VALKEY = {
+    "there are no functions here: use EVAL": "FCALL FCALL_RO FUNCTION",
+    "only whole keys expire here": (
+        "HEXPIRE HEXPIREAT HEXPIRETIME HGETEX HPERSIST HPEXPIRE HPEXPIREAT HPEXPIRETIME HPTTL "
+        "HSETEX HTTL"
+    ),
+    "there are no modules here": "MODULE",
+    "there is no client tracking here, so no client-side caching": (
+        "CLIENT|CACHING CLIENT|GETREDIR CLIENT|TRACKING CLIENT|TRACKINGINFO"
+    ),
+    "no key is evicted here": "CLIENT|NO-TOUCH",
+    "settings are kept in a file here, and there are no keyspace notifications": (
+        "CONFIG|REWRITE CONFIG|SET"
+    ),
+}
+"""The commands for which an application may need the real program instead."""
 VALKEY_ADVICE = "multipaxos valkey has all of Redis: see docs/valkey.md"
 
 _REASONS = {
-    name: f"({why}; {VALKEY_ADVICE})" if any(word in why for word in _IN_VALKEY) else f"({why})"
-    for why, names in _COMMANDS.items()
+    name: f"({why}; {VALKEY_ADVICE})" if why in _IN_VALKEY else f"({why})"
+    for why, names in (_COMMANDS | _IN_VALKEY).items()
     for name in names.split()
 }
 

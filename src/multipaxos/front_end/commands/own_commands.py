@@ -76,7 +76,7 @@ COMMANDS.serves("MULTIPAXOS HELLO [cluster uid]", "MULTIPAXOS STATUS", needs=LOG
 COMMANDS.serves("MULTIPAXOS HISTORY count", "MULTIPAXOS BACKUP [STALE|NEXT]", needs=READING_ALL)(
     ask
 )
-COMMANDS.serves("MULTIPAXOS RECOVER chain", "MULTIPAXOS HANDOVER uid", needs=ADMIN)(ask)
+COMMANDS.serves("MULTIPAXOS RECOVER chain [CODES]", "MULTIPAXOS HANDOVER uid", needs=ADMIN)(ask)
 
 
 def machine_command(

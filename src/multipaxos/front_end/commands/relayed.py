@@ -232,7 +232,9 @@ class Answer(Message):
         """Return the answer that carries *outcome*."""
         if isinstance(outcome, Chosen):
             return cls(number, outcome.link, outcome.result)
-        return cls(number, None, outcome.reason, isinstance(outcome, Unknown), outcome.code)
+        # No proxy needs this code, and those up to release 0.8 cannot decode it.
+        code = None if outcome.code is Code.NO_MEMORY else outcome.code
+        return cls(number, None, outcome.reason, isinstance(outcome, Unknown), code)
 
     def outcome(self) -> Outcome:
         """Return the outcome that this answer carries."""

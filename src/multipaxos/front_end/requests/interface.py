@@ -9,7 +9,7 @@ result, or says that it was refused or that its fate is unknown.
 from collections.abc import Callable
 from typing import Protocol, TypeAlias
 
-from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID
+from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID
 from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import TOO_LARGE
 
@@ -103,4 +103,8 @@ def must_divide(outcome: Outcome) -> bool:
     """
     if isinstance(outcome, Chosen):
         return isinstance(outcome.result, Failure) and outcome.result != TOO_LARGE
-    return isinstance(outcome, Refused) and not outcome.code and outcome.reason not in REASONS
+    return (
+        isinstance(outcome, Refused)
+        and outcome.code in (None, Code.NO_MEMORY)
+        and outcome.reason not in REASONS
+    )

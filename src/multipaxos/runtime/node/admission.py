@@ -29,7 +29,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, busy
+from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, busy
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.chain.request_queue import Request
 from multipaxos.loop.long_work import in_thread
@@ -68,7 +68,8 @@ CHEAP_WORDS_MAX = 100
 """The most words of a stale read that is answered without a thread."""
 
 SHORT_OF_MEMORY = Refused(
-    reason="this server's memory has no room for a larger state: delete keys, or give it more"
+    reason="this server's memory has no room for a larger state: delete keys, or give it more",
+    code=Code.NO_MEMORY,
 )
 TOO_LITTLE_MEMORY = Refused(
     reason="this write needs more memory than this server has: do it in parts"

@@ -15,12 +15,17 @@ How long one round of listening for the other members is reused by repeated requ
 A request that comes more than this long after the round began starts a new round.
 """
 
-STILL_ASKING = "it asks the other members first"
-"""The first words of the error that a server gives while it is still looking for other members."""
-
 
 class CannotGoOnError(Exception):
     """The server refuses to continue alone; the message says why."""
+
+
+class StillAskingError(CannotGoOnError):
+    """The server is still looking for other members, so a later request may succeed."""
+
+    def __init__(self, detail: str) -> None:
+        # Commands up to release 0.8 recognize the error by these words.
+        super().__init__(f"it asks the other members first: {detail}")
 
 
 class MajorityCheck:
@@ -66,7 +71,7 @@ class MajorityCheck:
             self._asked_at = -inf
             raise CannotGoOnError(enough_answer(there, voters=replica.voters))
         if now - self._asked_at < ASKING_SECONDS:
-            raise CannotGoOnError(f"{STILL_ASKING}: ask again in {ASKING_SECONDS:g} seconds")
+            raise StillAskingError(f"ask again in {ASKING_SECONDS:g} seconds")
 
 
 def enough_answer(there: Collection[PeerID], *, voters: Collection[PeerID]) -> str:

@@ -43,7 +43,7 @@ from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, Health
 from multipaxos.runtime.node.internal_errors import InternalErrors
 from multipaxos.runtime.node.key_watch import KeyWatch
 from multipaxos.runtime.node.logins import Logins
-from multipaxos.runtime.node.majority import STILL_ASKING, CannotGoOnError, MajorityCheck
+from multipaxos.runtime.node.majority import CannotGoOnError, MajorityCheck, StillAskingError
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.peer_commands import PeerCommands
 from multipaxos.runtime.node.requests import Requests
@@ -435,7 +435,7 @@ class Node:
                 + f", not {chain_id}"
             )
         if self.driver.is_starting:
-            raise CannotGoOnError(f"{STILL_ASKING}: it has just started")
+            raise StillAskingError("it has just started")
         self._ask_around()
         self._majority.check_gone()
         replica.wall_microseconds = 1000 * wall_milliseconds()

@@ -91,6 +91,8 @@ def of_replica(
         "promised": _proposal(acceptor.promised_id),
         "accepted": _proposal(acceptor.accepted_id),
         "queue_length": len(replica.queue),
+        "waits_for": [] if replica.chain_id or _is_turned_away(replica) else [*replica.waits_for()],
+        "sits_out": _sits_out(replica),
     }
 
 
@@ -185,9 +187,14 @@ def phase(replica: BaseReplicatedValue) -> str:
         return "removed" if replica.was_member else WAITS_TO_BE_ADDED
     if not replica.is_member:
         return "joining"
-    if replica.instance < replica.votes_from:
+    if _sits_out(replica):
         return f"sitting out until link {replica.votes_from}"
     return "serving"
+
+
+def _sits_out(replica: BaseReplicatedValue) -> bool:
+    """Tell whether the server is a member that may not vote yet."""
+    return bool(replica.chain_id) and replica.is_member and replica.instance < replica.votes_from
 
 
 def _is_turned_away(replica: BaseReplicatedValue) -> bool:

@@ -2,7 +2,7 @@
 
 import json
 
-from multipaxos.chain.links import Chosen
+from multipaxos.chain.links import Chosen, Code
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import Action, Ask, ReadStale, RefusedError, Watch
 from multipaxos.front_end.commands.command_table import integer, require
@@ -11,7 +11,7 @@ from multipaxos.front_end.requests.interface import OUTSIDER
 from multipaxos.front_end.rights import EVERY_KEY, Rights
 from multipaxos.machines.keyspace.databases import TAGS
 from multipaxos.machines.state_machine import Command
-from multipaxos.runtime.node.majority import CannotGoOnError
+from multipaxos.runtime.node.majority import CannotGoOnError, StillAskingError
 from multipaxos.runtime.node.node import Node
 from multipaxos.runtime.ports import StorageError
 
@@ -44,7 +44,10 @@ def operators_reply(asked: Ask, server: Node, rights: Rights) -> resp.Reply:
                 require(rights.refusal_of_databases(shown))
                 return resp.bulk(links)
     except CannotGoOnError as error:
-        raise RefusedError(f"REFUSED {error}") from error
+        # Clients up to release 0.8 send MULTIPAXOS CODES, but expect no code here.
+        has_code = isinstance(error, StillAskingError) and asked.words[-1].upper() == "CODES"
+        code = f":{Code.BUSY}" if has_code else ""
+        raise RefusedError(f"REFUSED{code} {error}") from error
     except StorageError as error:
         raise RefusedError(f"ERR {error}") from error
 

@@ -25,7 +25,7 @@ from multipaxos.chain.links import DecidedLink, DurableState, Link, Snapshot, Up
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of, version_of_machine
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import MalformedDatagramError, decode
-from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.ports import StorageError, StorageOptionError
 from multipaxos.runtime.storage.file_system import REAL_FILES, FileSystem, OpenFile
 from multipaxos.runtime.storage.place import Place, rescue_directory
 
@@ -375,7 +375,7 @@ class FileStorage(ABC):
             for storage in self.converts:
                 if storage.kind == kind:
                     return self._like_this(storage, self.directory)
-            raise StorageError(
+            raise StorageOptionError(
                 f"the state of {self.uid} is in {other}: start it with --storage-format {kind}. "
                 f"A new state would forget what {self.uid} promised"
             )
@@ -553,14 +553,14 @@ class FileStorage(ABC):
     def _refuse_foreign(self, found: Identity) -> None:
         ours = self.identity
         if (found.cluster, found.uid) != (ours.cluster, ours.uid):
-            raise StorageError(
+            raise StorageOptionError(
                 f"{self.path} is the state of server {found.uid} of cluster {found.cluster}, not "
                 f"of {ours.uid} of {ours.cluster}. If the cluster was given a new name, give it "
                 "the old one back; another cluster needs a separate directory: set it with "
                 "--state-dir"
             )
         if found.machine != ours.machine:
-            raise StorageError(
+            raise StorageOptionError(
                 f"{self.path} holds the state machine {found.machine}, not "
                 f"{ours.machine}: a chain keeps the kind that it was founded with. Start the "
                 f"server with --state-machine {found.machine}. Only a new cluster, without "

@@ -5,7 +5,7 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
-from multipaxos.runtime.ports import StorageError
+from multipaxos.runtime.ports import HeldByOtherProcessError, StorageError, StorageOptionError
 from multipaxos.runtime.storage.file_system import FileSystem, OpenFile
 
 LOCK_BYTES_MAX = 200
@@ -37,7 +37,7 @@ class Place:
             files.prepare(directory)
             self.lock = _take_lock(self.lock_path, files)
         except OSError as error:
-            raise StorageError(
+            raise StorageOptionError(
                 f"cannot keep state in {directory}: {error.strerror}. If {uid} has run there "
                 "before, fix the cause: in another directory it would start without its state. "
                 "Only a new server may use another directory, with --state-dir"
@@ -94,6 +94,7 @@ def _take_lock(path: Path, files: FileSystem) -> OpenFile:
     except BlockingIOError:
         holder = _NOTE.fullmatch(files.read(path))
         by = "another process" if holder is None else f"process {int(holder['pid'])}"
-        raise StorageError(
+        is_ours = holder is not None and int(holder["pid"]) == os.getpid()
+        raise (StorageError if is_ours else HeldByOtherProcessError)(
             f"{path} is held by {by}: the same server is already running. Stop it first"
         ) from None
