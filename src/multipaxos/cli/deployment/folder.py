@@ -14,15 +14,20 @@ from pathlib import Path
 from typing import Self
 
 from multipaxos.chain.succession import Successor
-from multipaxos.cli import setup_kubernetes as kubernetes
-from multipaxos.cli import setup_plan as plan
-from multipaxos.cli import setup_proxies, setup_valkey
 from multipaxos.cli.certificates import Pair, hosts_of, issue, why_untrusted
+from multipaxos.cli.deployment import kubernetes, plan, valkey
+from multipaxos.cli.deployment.config import DERIVED, Servers, for_servers, listing
+from multipaxos.cli.deployment.proxies import (
+    PROXIES,
+    PROXY,
+    VALKEY,
+    Proxies,
+    parse_proxies,
+    with_proxies,
+)
+from multipaxos.cli.deployment.revisions import revised
 from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.cli.parameters import read_user_text
-from multipaxos.cli.setup_config import DERIVED, Servers, for_servers, listing
-from multipaxos.cli.setup_proxies import PROXIES, PROXY, VALKEY, Proxies, parse_proxies
-from multipaxos.cli.setup_revisions import revised
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import chain_record
 from multipaxos.configuration import former_servers
@@ -33,6 +38,7 @@ from multipaxos.configuration.config import Config, load_config, read_config
 from multipaxos.configuration.pem import read_certificates, read_pair
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.configuration.users import read_users
+from multipaxos.text_file import decoded
 
 CONFIG_LENGTH_MAX = 2**20
 CHAIN = chain_record.beside(Path(plan.CONFIG)).name
@@ -126,8 +132,7 @@ class SetUp:
     @property
     def proxies(self) -> Proxies:
         """The proxies that it installs."""
-        has_some = self._has(PROXIES)
-        return parse_proxies(self._read(PROXIES).decode("utf-8-sig", "replace") if has_some else "")
+        return parse_proxies(self._proxies_text())
 
     @property
     def valkeys(self) -> dict[str, list[str]]:
@@ -146,12 +151,13 @@ class SetUp:
 
     def list_proxies(self, proxies: Proxies) -> None:
         """List just these *proxies*."""
-        self.pending[PROXIES] = setup_proxies.written(proxies).encode()
-        if self.valkeys and not self._has(setup_valkey.PASSWORD):
+        text = with_proxies(self._proxies_text(), proxies)
+        self.pending[PROXIES] = text.encode(errors="surrogateescape")
+        if self.valkeys and not self._has(valkey.PASSWORD):
             users_file = "".join(self._originals(self.config.users_file))
-            first = setup_valkey.first_files(users_file, self._read)
-            if self._has(setup_valkey.SETTINGS):
-                del first[setup_valkey.SETTINGS]
+            first = valkey.first_files(users_file, self._read)
+            if self._has(valkey.SETTINGS):
+                del first[valkey.SETTINGS]
             self.pending |= first
 
     def follow(self, successor: Successor) -> None:
@@ -297,7 +303,7 @@ class SetUp:
             if proxy.role == PROXY:
                 own = plan.proxy_files(name, proxy, self._for_proxy(shared), wheel)
             else:
-                own = setup_valkey.host_files(
+                own = valkey.host_files(
                     name, proxy, self._for_proxy(shared), self._read_for_keeper, wheel
                 )
             files |= {f"{name}/{each}": contents for each, contents in (own | program).items()}
@@ -312,8 +318,8 @@ class SetUp:
         return files | {folder + plan.REVISIONS: revisions for folder in folders}
 
     def _read_for_keeper(self, name: str) -> bytes:
-        is_edited = name == setup_valkey.SETTINGS and name not in self.pending
-        return (is_edited and setup_valkey.with_named_files(self.folder)) or self._read(name)
+        is_edited = name == valkey.SETTINGS and name not in self.pending
+        return (is_edited and valkey.with_named_files(self.folder)) or self._read(name)
 
     def _revised(self, files: plan.Files) -> bytes:
         return revised(self._read(plan.REVISIONS) if self._has(plan.REVISIONS) else b"", files)
@@ -342,6 +348,9 @@ class SetUp:
         """Return those of *paths* that are at the folder's top. Any other is the host's affair."""
         names = [path.name for path in paths if path and path.parent == self.folder]
         return {name: self._read(name) for name in names}
+
+    def _proxies_text(self) -> str:
+        return decoded(self._read(PROXIES)).read() if self._has(PROXIES) else ""
 
     def _wheels_in(self, *folders: str) -> Iterator[Path]:
         for name in folders:
