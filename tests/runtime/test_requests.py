@@ -26,7 +26,7 @@ from multipaxos.runtime.node.admission import (
 )
 from multipaxos.runtime.node.background import LinkThread
 from multipaxos.runtime.node.change_log import CHANGES_MAX, ChangeLog
-from multipaxos.runtime.node.requests import Requests
+from multipaxos.runtime.node.requests import ServerRequests
 from multipaxos.system.memory import Headroom
 from multipaxos.thresholds import WORK_UNDER_WAY
 
@@ -37,7 +37,7 @@ def serving(
     state: DurableState | None = None,
     machine: str = "dictionary",
     version: int | None = None,
-) -> tuple[Requests, Clock]:
+) -> tuple[ServerRequests, Clock]:
     """Return the requests of a cluster of one server, and its clock."""
     options = {"state": machine, "without": ("upgrade", *[SHORTCUTS] * is_plain)}
     cluster = Cluster(uids="A", has_master=False, version=version, options=options)
@@ -47,7 +47,7 @@ def serving(
     return cluster.server.requests, cluster.reactor
 
 
-def outcomes_of(requests: Requests, reactor: Clock, *commands: str) -> list[Outcome]:
+def outcomes_of(requests: ServerRequests, reactor: Clock, *commands: str) -> list[Outcome]:
     """Return the outcomes of *commands* that different clients send in one turn."""
     told: dict[int, Outcome] = {}
     port = vars(requests)["port"]
@@ -237,7 +237,7 @@ def test_only_the_servers_own_bound_is_dropped_for_the_first_release(bound: str)
 UNION = "SUNION" + " s" * 50
 
 
-def hurried(log: ChangeLog | None = None) -> tuple[Requests, Clock]:
+def hurried(log: ChangeLog | None = None) -> tuple[ServerRequests, Clock]:
     """Return a server that finds all costly commands slow, and holds the set of UNION."""
     stopwatch = partial(next, count(1000))
     requests, reactor = serving()

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.servers.clients import request
 
-from multipaxos.valkey.requests import LOOKAHEAD_BYTES, Requests
+from multipaxos.valkey.requests import LOOKAHEAD_BYTES, RequestFilter
 
 REPLICAOF = request("replicaof", "no", "one")
 REFUSED = request("REPLICAOF is refused: multipaxos does the replication", "no", "one")
@@ -16,7 +16,7 @@ WORDS = st.lists(st.sampled_from([b"", b"\r\n", b"*1", REPLICAOF]) | st.binary()
 def test_only_the_refused_name_changes(words: list[bytes], cuts: list[int]) -> None:
     """However the bytes arrive, and whatever the arguments look like."""
     allowed = request("SET", *words) + b"PING\r\n*0\r\n" + request("CLIENT", "SETNAME", *words)
-    sent, requests, places = allowed + REPLICAOF + allowed, Requests(), sorted(cuts)
+    sent, requests, places = allowed + REPLICAOF + allowed, RequestFilter(), sorted(cuts)
 
     chunks = [sent[begin:end] for begin, end in zip([0, *places], [*places, None], strict=True)]
 
@@ -42,22 +42,22 @@ def test_only_the_refused_name_changes(words: list[bytes], cuts: list[int]) -> N
 )
 def test_refusal_has_its_reason(sent: bytes, reason: bytes) -> None:
     """Also for an inline command, and for a setting among others."""
-    assert reason in Requests().filter(sent)
+    assert reason in RequestFilter().filter(sent)
 
 
 def test_eviction_cannot_be_chosen_while_full() -> None:
     """The keeper has borrowed maxmemory then."""
     sent = request("CONFIG", "SET", "maxmemory-policy", "allkeys-lru")
 
-    assert Requests().filter(sent) == sent
-    assert b"while the cluster is full" in Requests().filter(sent, is_full=True)
+    assert RequestFilter().filter(sent) == sent
+    assert b"while the cluster is full" in RequestFilter().filter(sent, is_full=True)
 
 
 def test_fixed_setting_may_be_set_to_its_value() -> None:
     """Tools that switch persistence off do that."""
     sent = request("CONFIG", "SET", "save", "", "appendonly", "NO")
 
-    assert Requests().filter(sent) == sent
+    assert RequestFilter().filter(sent) == sent
 
 
 @pytest.mark.parametrize("begin", [("SET", "key"), ("SCRIPT", "LOAD"), ()])
@@ -65,13 +65,13 @@ def test_long_request_is_not_held(begin: tuple[str, ...]) -> None:
     """Its first bytes pass before its last have arrived."""
     first = request(*begin, "x" * 10 * LOOKAHEAD_BYTES)[:1000]
 
-    assert Requests().filter(first) == first
+    assert RequestFilter().filter(first) == first
 
 
 @pytest.mark.parametrize("sent", [b"*x\r\n", b"*2\r\n$3\r\nGET\r\n:1\r\n", b"a" * 2**17])
 def test_malformed_request_is_left_to_valkey(sent: bytes) -> None:
     """Valkey names the error. Nothing passes unchecked after it."""
-    requests = Requests()
+    requests = RequestFilter()
 
     assert requests.filter(sent) == sent
     assert requests.filter(REPLICAOF) == b""
@@ -79,12 +79,12 @@ def test_malformed_request_is_left_to_valkey(sent: bytes) -> None:
 
 def test_nothing_follows_a_malformed_line() -> None:
     """A Valkey that took the line would otherwise get unchecked commands."""
-    assert Requests().filter(b"*1\rx\n" + REPLICAOF) == b"*1\rx\n"
+    assert RequestFilter().filter(b"*1\rx\n" + REPLICAOF) == b"*1\rx\n"
 
 
 def test_greetings_end_with_the_first_other_command() -> None:
     """Only their replies may skip the gate."""
-    requests = Requests()
+    requests = RequestFilter()
 
     requests.filter(request("HELLO", 3) + request("script", "kill"))
     assert requests.has_only_greeted

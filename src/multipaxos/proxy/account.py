@@ -39,7 +39,7 @@ from multipaxos.machines.texts import bytes_of
 from multipaxos.machines.texts.sizes import VALUE_LIMIT_DEFAULT
 from multipaxos.machines.versions.earlier import NEWEST_VERSION
 from multipaxos.proxy.feed import Feed
-from multipaxos.proxy.requests import Requests
+from multipaxos.proxy.requests import ProxyRequests
 from multipaxos.proxy.server_connection import Credentials, Surroundings
 from multipaxos.proxy.upstream import ServerCall, Upstream
 from multipaxos.proxy.waits import Waits
@@ -78,7 +78,7 @@ class _Scripts(ScriptRequests):
     The proxy can then give the code to whichever server runs the script, even after a failover.
     """
 
-    def __init__(self, requests: Requests, upstream: Upstream, shared: Shared) -> None:
+    def __init__(self, requests: ProxyRequests, upstream: Upstream, shared: Shared) -> None:
         super().__init__(requests, shared.around.clock, shared.sources)
         self._upstream = upstream
 
@@ -131,7 +131,7 @@ class Account:
             notices=self._notices,
         )
         self.machine = _machine_of(NEWEST_VERSION)
-        self.requests = Requests(name, upstream, around, self._log_open_write)
+        self.requests = ProxyRequests(name, upstream, around, self._log_open_write)
         self.scripts = _Scripts(self.requests, upstream, shared)
         self.waiters = Waits(self.requests, upstream, around)
         rules = CommandRules(

@@ -180,7 +180,7 @@ def _needs_new_id(call: ServerCall, outcome: Outcome) -> bool:
     return outcome.code is Code.NOT_PROPOSED and not call.open
 
 
-class Requests:
+class ProxyRequests:
     """
     Submits the requests of a proxy's clients to a server, and reports their outcomes.
 

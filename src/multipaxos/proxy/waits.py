@@ -16,7 +16,7 @@ from multipaxos.front_end.requests.pops import Pops, Waiter
 from multipaxos.machines.commands.waits import pinned, reads_of_last_ids
 from multipaxos.machines.pipelines import pack
 from multipaxos.machines.state_machine import Failure
-from multipaxos.proxy.requests import Requests
+from multipaxos.proxy.requests import ProxyRequests
 from multipaxos.proxy.server_connection import Surroundings
 from multipaxos.proxy.upstream import ServerCall, Upstream
 
@@ -41,7 +41,7 @@ class Waits:
     It implements :class:`~multipaxos.front_end.back_end.Waiters`.
     """
 
-    def __init__(self, requests: Requests, upstream: Upstream, around: Surroundings) -> None:
+    def __init__(self, requests: ProxyRequests, upstream: Upstream, around: Surroundings) -> None:
         """Send the waits to a server through *upstream*, and the pops through *requests*."""
         self.left: list[Leave] = []
         """The messages, not sent yet, that tell the server which clients have stopped waiting."""

@@ -24,7 +24,7 @@ from multipaxos.valkey.errors import HOW_TO_MAKE_ROOM
 from multipaxos.valkey.primary import Gate
 from multipaxos.valkey.records import Head, Primary
 from multipaxos.valkey.replication import connect_to
-from multipaxos.valkey.requests import Requests
+from multipaxos.valkey.requests import RequestFilter
 
 HELD_BYTES_MAX = 2**20
 """No more is read from Valkey for a client that has this much waiting at the gate."""
@@ -96,7 +96,7 @@ class Client(End):
         self.port = port
         self.gate: Gate | None = None
         """None if the client is passed on to another keeper."""
-        self.requests = Requests()
+        self.requests = RequestFilter()
         self._early = b""
         """What it has sent before the other end was connected."""
         self._joining: asyncio.Task[None] | None = None

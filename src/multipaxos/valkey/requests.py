@@ -60,7 +60,7 @@ class _MalformedError(Exception):
     end: int
 
 
-class Requests:
+class RequestFilter:
     """The requests of one connection."""
 
     def __init__(self) -> None:

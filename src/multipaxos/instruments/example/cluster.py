@@ -8,7 +8,7 @@ from typing import Any
 
 from composable_paxos import Accept, Message, PeerID, Prepare, Promise
 from multipaxos.instruments.example.picture import Row
-from multipaxos.instruments.example.requests import Requests
+from multipaxos.instruments.example.requests import OwedRequests
 from multipaxos.instruments.example.steps import ExampleSteps, Sent, require
 
 DELAY_SECONDS = 0.001
@@ -26,7 +26,7 @@ class Cluster:
         self.now = 0.0
         self.events = 0
         self.steps = ExampleSteps(uids, lambda: self.now, trusted_seconds)
-        self.requests = Requests(self.steps)
+        self.requests = OwedRequests(self.steps)
         self.hosts = {uid: SimulatedHost(self, uid, Random(f"{seed}/{uid}")) for uid in uids}
         self.loses: Callable[[Sent], bool] = lambda _: False
         self.delay: Callable[[Sent], float] = lambda _: DELAY_SECONDS

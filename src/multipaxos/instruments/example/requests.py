@@ -7,7 +7,7 @@ from composable_paxos import PeerID
 from multipaxos.instruments.example.steps import ExampleSteps, require
 
 
-class Requests:
+class OwedRequests:
     """Watches what ``link_for`` makes of each value, since a copy may build links as it likes."""
 
     def __init__(self, steps: ExampleSteps) -> None:

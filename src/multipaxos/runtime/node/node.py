@@ -46,7 +46,7 @@ from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.majority import CannotGoOnError, MajorityCheck, StillAskingError
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.node.peer_commands import PeerCommands
-from multipaxos.runtime.node.requests import Requests
+from multipaxos.runtime.node.requests import ServerRequests
 from multipaxos.runtime.node.status import Addresses
 from multipaxos.runtime.node.users_watch import UsersWatch
 from multipaxos.runtime.old_copies import OldCopyAlarm
@@ -172,7 +172,7 @@ class Node:
             replica.is_only_counted = replica.is_watched and not observer.sinks
         self.change_log = ChangeLog(self.replica.instance, partial(free_gradually, reactor))
         self.slices = Slices(reactor)
-        self.requests = Requests(
+        self.requests = ServerRequests(
             replica,
             reactor,
             self.slices,

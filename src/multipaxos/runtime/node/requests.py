@@ -34,7 +34,7 @@ BARRIER_POLL_SECONDS = 0.005
 ABANDONED = Unknown(reason="the client stopped waiting before the answer came")
 
 
-class Requests:
+class ServerRequests:
     """
     Takes the requests of a server's clients, and calls back with the outcome of each.
 
@@ -286,7 +286,7 @@ class Submitter:
     reported only after this server has applied that entry.
     """
 
-    def __init__(self, name: str, requests: Requests, clock: Scheduler) -> None:
+    def __init__(self, name: str, requests: ServerRequests, clock: Scheduler) -> None:
         """Take a random client id that begins with *name*."""
         self.client = client_id(name)
         self._requests = requests

@@ -21,7 +21,7 @@ from multipaxos.loop.reactor import Scheduler, Timeout
 from multipaxos.machines.charter import Charter, UsersFile, users_command
 from multipaxos.runtime.node.file_watch import FileWatch
 from multipaxos.runtime.node.logins import Logins
-from multipaxos.runtime.node.requests import Requests, Submitter
+from multipaxos.runtime.node.requests import ServerRequests, Submitter
 
 
 class UsersWatch(FileWatch[Logins]):
@@ -44,7 +44,7 @@ class UsersWatch(FileWatch[Logins]):
         tell: Callable[[str], None],
         *,
         replica: BaseReplicatedValue,
-        requests: Requests,
+        requests: ServerRequests,
     ) -> None:
         """Load the file that *config* names, or raise ConfigError."""
         self._replica, self._submitter = replica, Submitter("users", requests, scheduler)

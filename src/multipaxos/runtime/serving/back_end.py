@@ -43,7 +43,7 @@ from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.pipelines import knows_watches
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.node.node import Node
-from multipaxos.runtime.node.requests import Requests
+from multipaxos.runtime.node.requests import ServerRequests
 from multipaxos.runtime.node.status import is_dismissed
 from multipaxos.runtime.scripting.scripts import Scripts
 from multipaxos.runtime.scripting.threads import Threads
@@ -87,7 +87,7 @@ class ServerBackEnd:
     ) -> None:
         """Serve at most *connections_max* clients of *node*, and run their scripts in *threads*."""
         self.node = node
-        self.requests: Requests = node.requests
+        self.requests: ServerRequests = node.requests
         machine = inner(node.machine)
         self.port = port = ClientPort(
             self,

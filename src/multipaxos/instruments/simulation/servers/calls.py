@@ -17,7 +17,7 @@ from multipaxos.instruments.simulation.servers.chains import Chain
 from multipaxos.loop.slices import Slices
 from multipaxos.machines.state_machine import Command, Result
 from multipaxos.runtime.node.change_log import ChangeLog
-from multipaxos.runtime.node.requests import Requests
+from multipaxos.runtime.node.requests import ServerRequests
 
 
 @dataclass(kw_only=True, eq=False)
@@ -51,7 +51,7 @@ class ClientCall:
         return self.outcome.result if isinstance(self.outcome, Chosen) else None
 
 
-class SimulatedRequests(Requests):
+class SimulatedRequests(ServerRequests):
     """
     The real server's code for submitting requests, running on a simulated *clock*.
 
