@@ -40,7 +40,7 @@ def test_a_new_key_file_is_private_to_its_owner(tmp_path: Path, *, is_running: b
     assert done.exit_code == 0, done.output
     assert path.stat().st_mode & 0o777 == 0o600
     assert f"holds key {key.name}." in done.output
-    assert ("messages without a seal are refused" in done.output) == is_running
+    assert ("unencrypted messages are refused" in done.output) == is_running
     assert key.secret.hex() not in done.output
 
 

@@ -25,7 +25,7 @@ SECTIONS = {
         "history": (CLI, "Show the newest entries of the shared log."),
         "client": (CLI, "Propose a value, and wait until it is chosen."),
         "proxy": (CLI, "Give Redis clients one address that survives failovers."),
-        "valkey": (CLI, "Run a Valkey that never loses an acknowledged write."),
+        "valkey": (CLI, "Run a Valkey whose acknowledged writes survive a failover."),
         "cluster": (INSTRUMENTS, "Run a whole cluster on this machine."),
     },
     "For operators, to run a cluster": {

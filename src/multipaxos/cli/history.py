@@ -24,14 +24,14 @@ LINKS_MAX = 100_000
     "--count",
     within=(1, LINKS_MAX),
     default=20,
-    help="Show the newest N lines; with --json, the newest N links.",
+    help="Show the newest N lines; with --json, the newest N log entries.",
 )
 @client_options
 def history(targets: Targets, uid: str | None, count: int) -> None:
     """
     Show the newest entries of the log that SERVER keeps, or the first server that answers.
 
-    A server that missed links and caught up from a snapshot does not have them one by one. A
+    A server that missed entries and caught up from a snapshot does not have them one by one. A
     master's lease and its consecutive renewals share a line.
     """
 

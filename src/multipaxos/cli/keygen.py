@@ -29,7 +29,7 @@ from multipaxos.configuration.config import Config
     "--running",
     "is_running",
     is_flag=True,
-    help="For a cluster that runs without a key: until the next step, messages without a seal "
+    help="For a cluster that runs without a key: until the next step, unencrypted messages "
     "are still accepted.",
 )
 @click.option(
@@ -94,7 +94,7 @@ def _what_follows(keys: Keys) -> str:
     if len(keys) == 1:
         return ""
     ends = (
-        "messages without a seal are refused"
+        "unencrypted messages are refused"
         if keys[0] is None
         else f"key {names_of(keys)[0]} is no longer accepted"
     )

@@ -87,7 +87,7 @@ class _LockCommand(click.Command):
     metavar="TIME",
     type=duration,
     help="Run at most once in each such period, such as 1h or 1d, counted from midnight. "
-    "Tries once, unless --wait is given.",
+    "All hosts need the same --zone. Tries once, unless --wait is given.",
 )
 @option("--zone", metavar="ZONE", help="The period's time zone, such as Asia/Tokyo. Default: UTC.")
 @click.option(
@@ -123,11 +123,13 @@ def lock(
 
     COMMAND finds the fencing token in MULTIPAXOS_TOKEN, and gets the signals that this process
     gets. If the lock cannot be renewed, or this process is killed or paused, COMMAND and all that
-    it has started get SIGTERM, and then SIGKILL, before anybody else can have the lock. So
-    does what COMMAND leaves in the background. A message names what was ended.
+    it has started get SIGTERM, and then SIGKILL, before anybody else can have the lock, unless the
+    host is frozen or they belong to another user. Without --leave-running, so does what COMMAND
+    leaves in the background. A message names what was ended.
 
     The exit code is that of COMMAND. Exit code 3: somebody else has the lock or the period; only a
-    terminal gets a message. Exit code 1, with a message: no server answered, or the lock was lost.
+    terminal gets a message, unless the period is skipped or its holder has vanished. Exit code 1,
+    with a message: no server answered, or the lock was lost.
     """
     if no_wait and wait:
         raise BadInputError("--no-wait and --wait exclude each other: use one of them.")

@@ -78,10 +78,10 @@ def members(
     force: bool,
 ) -> None:
     """
-    Show the members of the cluster, which vote, and the expected servers, which do not vote yet.
+    Show the members of the cluster, which vote, and the added servers that do not vote yet.
 
     "add D" adds server D and waits until it runs, has caught up, and votes. "replace B D" gives B's
-    vote to D. "remove B" removes B, or stops expecting it. The running servers need no new
+    vote to D. "remove B" removes B, or cancels its addition. The running servers need no new
     configuration; D's own must list D and the members.
 
     Exit code 0: done. Exit code 1: the servers refused, no server answered, or the new server does

@@ -51,12 +51,12 @@ PAUSE_SECONDS = 0.5
 @client_options
 def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
     """
-    Find the server with the newest state, and let it continue alone, with a new chain.
+    Find the server with the newest state, and let it continue alone, as a new cluster.
 
     Use this only when a majority of the members is gone for good, with its disks. It is refused
     while enough members answer, or run without answering. Without --accept-loss it changes nothing,
-    and shows which links may be missing. Afterwards, the old members stop when they hear of the new
-    chain; add other servers with "multipaxos members add".
+    and shows which log entries may be missing. Afterwards, the old members stop when they hear of
+    the new cluster; add other servers with "multipaxos members add".
 
     Exit code 0: the server continues. Exit code 1: the servers refused, or none answered. Exit code
     3: nothing was done, because --accept-loss is missing.

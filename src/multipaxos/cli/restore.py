@@ -82,13 +82,14 @@ def restore(
     Start a new cluster from the backup FILE, beginning with SERVER; "-" is standard input.
 
     Run this on the machine of one server, before any server of the new cluster is started. It
-    checks FILE, and puts a copy into SERVER's state directory. When all servers run, they agree on
-    a new chain with that state, and SERVER sends it to the others. A cluster that has data is never
-    changed, and a cluster whose former servers still decide is replaced only with --force.
+    checks FILE, and puts a copy into SERVER's state directory. When all servers run, they form a
+    new cluster with that state, and SERVER sends it to the others. It refuses if SERVER, or a
+    configured server that answers, has data. It needs --force if a server in cluster.former still
+    serves. It cannot check servers that it does not reach.
 
     Exit code 0: start the servers now. Exit code 1: the backup is damaged, or this release cannot
-    run it. Exit code 2: the servers already have a state, the old ones still decide, or the
-    command is invalid.
+    run it. Exit code 2: the servers already have a state, the old ones still serve, or the command
+    is invalid.
     """
     config = client_config(config_path)
     server_of(config, uid)

@@ -20,10 +20,10 @@ DIGITS_MAX = 9
 @client_options
 def rules(targets: Targets, change: str | None, words: tuple[str, ...], force: bool) -> None:
     """
-    Show the rules of the chain: the settings that all servers must share.
+    Show the cluster's rules: the settings that all servers must share.
 
-    "set NAME VALUE" changes one for all servers at once, from the next link on. The values in a
-    server's configuration count only when the chain is founded.
+    "set NAME VALUE" changes one for all servers at once. The values in a server's configuration
+    count only at the cluster's first start.
 
     Exit code 0: done. Exit code 1: the servers refused, or none answered. Exit code 2: the command
     is invalid.

@@ -41,18 +41,18 @@ VALUE_WIDTH_MIN = 10
 
 @click.command()
 @click.argument("uids", metavar="[SERVER]...", nargs=-1)
-@click.option("--check", is_flag=True, help="Exit with code 3 if nothing can be decided.")
+@click.option("--check", is_flag=True, help="Exit with code 3 if no write can succeed.")
 @cluster_options(timeout=timeout_option(default=2.0))
 def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
     """
-    Show each server's link, value, master, lease, proposal numbers and release, or only SERVER's.
+    Show each server's log position, value, master, lease, proposals and release, or only SERVER's.
 
-    "promised" and "accepted" refer to the link in progress, the one after "link". Any Valkeys and
+    "link" is the newest log entry; "promised" and "accepted" refer to the next one. Any Valkeys and
     alarms are listed below. A server that cannot be asked is judged by what the others hear.
 
-    Exit code 0: at least one of these servers answered. Exit code 1: none did, they keep different
-    chains or one that was given up, or --check cannot tell. Exit code 3, only with --check: too few
-    servers take part to decide anything.
+    Exit code 0: at least one of these servers answered. Exit code 1: none did, they belong to
+    different clusters ("chains") or to a replaced one, or --check cannot tell. Exit code 3, only
+    with --check: too few servers take part for a write to succeed.
     """
     if uids:
         targets = targets.only(",".join(uids))

@@ -46,7 +46,8 @@ def strategy_options(command: F) -> F:
         is_eager=True,
         expose_value=False,
         callback=_note_plain,
-        help="Run only the strategies that safety needs, with no shortcuts for speed.",
+        help="For study: run without the shortcuts for speed, and without hand-over, recovery, "
+        "upgrades and the comparison of states.",
     )
     added = click.option(
         "--with",

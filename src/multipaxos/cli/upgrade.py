@@ -25,11 +25,11 @@ from multipaxos.client.member_list import NO_MEMBERS
 @client_options
 def upgrade(targets: Targets, step: str | None, force: bool) -> None:
     """
-    Show the servers' releases, the chain's version, and the next step of an upgrade.
+    Show the servers' releases, the cluster's version, and the next step of an upgrade.
 
-    Until the chain switches to the version of a new release, each server can go back to the old
+    Until the cluster switches to the version of a new release, each server can go back to the old
     one. Servers with hold_version in their configuration, or MULTIPAXOS_HOLD_VERSION=1 in their
-    environment, keep the chain from switching by itself. "finish" switches it, for good.
+    environment, keep the cluster from switching by itself. "finish" switches it, for good.
 
     Exit code 0: done, or there is nothing to finish. Exit code 1: a member is not upgraded, or does
     not answer. Exit code 2: the command is invalid.

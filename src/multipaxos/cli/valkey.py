@@ -1,4 +1,4 @@
-"""``multipaxos valkey``: an unmodified Valkey that never loses an acknowledged write."""
+"""``multipaxos valkey``: an unmodified Valkey whose acknowledged writes survive a failover."""
 
 import asyncio
 import re

@@ -57,9 +57,9 @@ def get(targets: Targets, key: str | None, stale: bool, raw: bool) -> None:
     """
     Read the value of KEY, or the one without a key.
 
-    The read is linearizable: it sees every value that was chosen before it began. Control
-    characters are printed as escapes, and so are bytes that are not UTF-8; --raw and --json print
-    the exact value.
+    The read is linearizable: it sees every value that was written before it began. With a master,
+    that relies on the rates of clocks. Control characters are printed as escapes, and so are bytes
+    that are not UTF-8; --raw and --json print the exact value.
 
     With --stale, one server answers from its own state, without asking the others. That works
     without a majority, but the value may be out of date. Standard error says which server answered,
@@ -102,8 +102,8 @@ def cas(targets: Targets, arguments: tuple[str, ...], absent: bool) -> None:
     """
     Set the value, or the value of KEY, to NEW if it is EXPECTED: an atomic compare-and-set.
 
-    If several clients expect the same value, only one succeeds. With --absent there is no EXPECTED:
-    NEW is set only if there is no value yet.
+    If several clients expect the same value, only one succeeds, unless that value is set again.
+    With --absent there is no EXPECTED: NEW is set only if there is no value yet.
 
     Exit code 0: NEW is set, on a majority of the servers. Exit code 3: the value was not as
     expected and is unchanged. Exit code 1: no server answered, the servers refused, or the outcome
