@@ -4,6 +4,9 @@ import argparse
 import socket
 import sys
 
+if not __package__:
+    raise SystemExit("Run this in the example's folder: python -m store.client A get apples")
+
 import msgspec
 
 from messenger import ADDRESSES, encode

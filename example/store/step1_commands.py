@@ -9,6 +9,9 @@ import json
 import re
 from typing import Any
 
+if not __package__:
+    raise SystemExit("Run this in the example's folder: python -m store.step1_commands A")
+
 from composable_paxos import PeerID
 from replicated_value import BaseReplicatedValue, Link, Propose
 from store.messages import Answer, Command
@@ -53,7 +56,10 @@ class Commands(BaseReplicatedValue):
         super().receive_propose(client, Propose(tag))
         if tag not in self.waiting:
             del self.pending[tag]
-            self.send(client, Answer(f"{self.uid} is too busy, or is not the master", "refused"))
+            reason = f"{self.uid} is too busy, or no master is elected"
+            if self.state.last_link.master not in (None, self.uid):
+                reason = f"the master is {self.state.last_link.master}"
+            self.send(client, Answer(reason, "refused"))
 
     def link_for(self, value: str) -> Link:
         """Return the link that holds the store after the command with the tag *value*."""

@@ -14,6 +14,9 @@ import zlib
 from dataclasses import astuple
 from typing import Any
 
+if not __package__:
+    raise SystemExit("Run this in the example's folder: python -m store.step2_retries A")
+
 from store.messages import Answer, Command
 from store.running import run
 from store.step1_commands import Commands, Store

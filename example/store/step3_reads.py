@@ -12,6 +12,9 @@ Without a new tag, the link would equal that of any other read. A server that is
 hear of an old one, and take it for its own.
 """
 
+if not __package__:
+    raise SystemExit("Run this in the example's folder: python -m store.step3_reads A")
+
 from composable_paxos import PeerID
 from store.messages import Command
 from store.running import run

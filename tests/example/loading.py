@@ -43,6 +43,7 @@ def load(edit: Edit | None = None, extra: str = "", *, with_store: bool = False)
     with patch.dict(sys.modules, {"twisted.internet.reactor": ModuleType("reactor")}):
         for name, source in {**sources, "extra": extra}.items():
             module = sys.modules[name] = ModuleType(name)
+            module.__package__ = name.rpartition(".")[0]
             module.__file__ = str(folder / f"{name}.py")
             exec(compile(source, module.__file__, "exec"), vars(module))  # noqa: S102
             names |= vars(module)

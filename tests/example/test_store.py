@@ -1,5 +1,7 @@
 """The three steps from the example to a store. tests/live runs the sessions of their guide."""
 
+import subprocess
+import sys
 from collections.abc import Iterator
 from dataclasses import replace
 from random import Random
@@ -9,6 +11,7 @@ import pytest
 from tests.example.loading import Edit, load
 
 from composable_paxos import Promise, ProposalID
+from multipaxos.instruments.example import example_folder
 from multipaxos.instruments.example.cluster import Cluster
 from multipaxos.instruments.invariants.linearizability import (
     UNTOLD,
@@ -173,3 +176,28 @@ def test_the_fullest_store_fits_a_datagram_and_can_be_emptied(letter: str) -> No
     assert "room for no clients but" in store.ask("delete", "0", "", "new/1")
     assert store.ask("get", "0") == f"ok: {letter * 250}"
     assert store.ask("delete", "0", "", f"{names[1]}/999999999") == "ok: OK"
+
+
+def test_a_follower_names_the_master_in_its_refusal() -> None:
+    """Before the election, it says that there may be none."""
+    store = Store(master=True)
+    assert "no master is elected" in store.ask("set", "k", "x", "ann/1")
+    store.run(2)
+    master = store.hosts["A"].disk.last_link.master
+
+    for uid in sorted({*"ABC"} - {master}):
+        store.tell(uid, "client", "set", "k", "x", "ann/1")
+
+        (answer,) = store.answers(uid, "client")
+        assert (answer.status, answer.text) == ("refused", f"the master is {master}")
+
+
+@pytest.mark.parametrize("name", ["client", "step1_commands", "step2_retries", "step3_reads"])
+def test_a_file_that_is_run_by_its_path_says_how_to_run_it(name: str) -> None:
+    """It could not import the example's modules."""
+    command = [sys.executable, str(example_folder() / "store" / f"{name}.py"), "A"]
+
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+
+    assert ended.returncode == 1
+    assert ended.stderr.startswith(f"Run this in the example's folder: python -m store.{name} A")
