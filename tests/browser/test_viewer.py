@@ -387,3 +387,65 @@ def test_the_logs_show_who_is_behind(page: Page) -> None:
 
     decided = [f"{value} is-decided" for value in ("one", "two", "three", "four")]
     assert page.run(LOGS) == [decided, [*decided[:3], "four is-accepted"], decided[:1]]
+
+
+def test_the_logs_have_room_for_the_names_of_servers(page: Page) -> None:
+    """Names often differ only at their ends."""
+    page.open_script("servers server-1 server-2 server-3\npropose server-1 x\n")
+    page.settle()
+
+    are_cut = page.run(
+        "return [...document.querySelectorAll('#logs [scope=row]')]"
+        ".map((name) => name.scrollWidth > name.clientWidth)"
+    )
+
+    assert are_cut == [False] * 3
+
+
+def test_three_groups_have_three_walls_in_the_ring(page: Page) -> None:
+    """Not a bar for each pair of servers. The messages of A stay on its side."""
+    page.open_script("servers A B C D E\npartition A B | C | D E\npropose A x\n")
+    page.settle()
+
+    crossings = page.run("""
+        const walls = [...document.querySelectorAll(".ring-wall-line")];
+        for (const wall of walls) wall.style.strokeDasharray = "none";
+        const points = (wire) =>
+          Array.from({ length: wire.getTotalLength() }, (_, at) => wire.getPointAtLength(at));
+        return [...document.querySelectorAll(".ring-wire")].map((wire) =>
+          points(wire).some((point) => walls.some((wall) => wall.isPointInStroke(point))));
+    """)
+
+    assert len(page.all(".ring-wall-line")) == 3
+    assert page.all(".ring-wall rect") == []
+    assert crossings == [False] * 4
+
+
+def test_a_phone_shows_all_five_servers_and_the_present(page: Page) -> None:
+    """The clients' columns give way. A window that shrinks keeps the moment in view."""
+    page.open("#scenario=09_partition_of_five&at=90")
+    page.settle()
+
+    page.resize(390, 700)
+    page.settle()
+
+    view = page.one("#spacetime .st-scroll").rect
+    names = page.all("#spacetime .st-name:not(.is-quiet)")
+    assert [0 < name.rect["x"] - view["x"] < view["width"] for name in names] == [True] * 5
+    assert 0 < page.one("#spacetime .st-present line").rect["y"] - view["y"] < view["height"]
+
+
+def test_a_value_from_right_to_left_leaves_the_proposal_number_whole(page: Page) -> None:
+    """The browser must not take the 2 of 2.A for a part of the value."""
+    page.open_script("propose A \N{HEBREW LETTER SHIN}\ndeliver all\n")
+    page.press_on_page(page.keys.HOME, "d")
+    page.settle()
+
+    value, number = page.run("""
+        const words = document.querySelector(".st-chosen .st-pill-words");
+        const shown = words.textContent.replace(/ +/g, " ");
+        return ["\N{HEBREW LETTER SHIN}", "2.A"]
+          .map((part) => words.getExtentOfChar(shown.indexOf(part)).x);
+    """)
+
+    assert value < number

@@ -33,7 +33,7 @@ export function createLogsView(table, store) {
     table.replaceChildren(
       domNode("tr", {}, ...["link", ...links].map((text) => domNode("th", { scope: "col", text }))),
       ...servers.map(([uid, server]) =>
-        domNode("tr", {}, domNode("th", { scope: "row", text: uid }), ...links.map((link) => logsCell(run, server, link)))),
+        domNode("tr", {}, domNode("th", { scope: "row", text: uid, title: uid }), ...links.map((link) => logsCell(run, server, link)))),
     );
   };
   store.watch(domOncePerFrame(draw), "run", "at");

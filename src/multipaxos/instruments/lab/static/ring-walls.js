@@ -1,4 +1,4 @@
-// Walls where nothing passes: one line through the ring where it is cut in two, a bar on each other chord.
+// Walls where nothing passes: lines from the middle where the ring is cut into arcs, a bar on each other chord.
 
 import { domCut, domSvg } from "./dom.js";
 import { ringAlong, ringSide } from "./ring-places.js";
@@ -16,7 +16,7 @@ export function ringWalls(blocked, places) {
   const servers = [...places.keys()];
   const groups = ringWallGroups(servers, isShut);
   const gaps = servers.map((uid, index) => [uid, servers[(index + 1) % servers.length]]).filter(([one, next]) => groups.get(one) !== groups.get(next));
-  const isAcross = servers.length > 2 && gaps.length === 2;
+  const isAcross = servers.length > 2 && gaps.length === new Set(groups.values()).size;
   const bars = blocked.flatMap(([sender, receiver]) => {
     const [from, to] = [places.get(sender), places.get(receiver)];
     const isBothWays = isShut(sender, receiver);
@@ -24,19 +24,22 @@ export function ringWalls(blocked, places) {
     if (isAcross && isBothWays && groups.get(sender) !== groups.get(receiver)) return [];
     return [ringWallBar(from, to, isBothWays, isBothWays ? `nothing passes between ${sender} and ${receiver}` : `nothing passes from ${sender} to ${receiver}`)];
   });
-  const [start, end] = gaps.map((pair) => {
-    const [one, other] = pair.map((uid) => places.get(uid));
-    return { x: (one.x + other.x) / 2, y: (one.y + other.y) / 2 };
-  });
+  const ends = gaps.map((pair) => ringMiddle(pair.map((uid) => places.get(uid))));
+  const hub = ringMiddle(ends);
   const reach = ({ sender, receiver }, chord) => {
     if (!pairs.has(JSON.stringify([sender, receiver]))) return chord;
-    const [near, far] = isAcross ? [0, 1].map((part) => ringSide(start, end, ringAlong(chord, part))) : [];
-    const share = isAcross && groups.get(sender) !== groups.get(receiver) ? near / (near - far) : 0.5;
+    // A message stops at the first of the two walls around its sender's group that it heads for.
+    const crossings = ends.flatMap((end, index) => {
+      const side = gaps[index].findIndex((uid) => groups.get(uid) === groups.get(sender));
+      const [near, far] = [0, 1].map((part) => ringSide(hub, end, ringAlong(chord, part)));
+      return side === (near < far ? 0 : 1) ? [near / (near - far)] : [];
+    });
+    const share = isAcross && groups.get(sender) !== groups.get(receiver) ? Math.min(...crossings) : 0.5;
     const stop = share - RING_WALL_BEFORE / Math.hypot(chord.x2 - chord.x1, chord.y2 - chord.y1);
     const [first, last] = [Math.min(0, stop), Math.min(1, stop)].map((part) => ringAlong(chord, part));
     return { x1: first.x, y1: first.y, x2: last.x, y2: last.y };
   };
-  return { nodes: isAcross ? [ringWallAcross(start, end, servers, groups), ...bars] : bars, reach };
+  return { nodes: isAcross ? [ringWallAcross(hub, ends), ...bars] : bars, reach };
 }
 
 /** Find which of *servers* can reach each other, if through others: two of one group have the same number. */
@@ -53,14 +56,18 @@ function ringWallGroups(servers, isShut) {
   return groups;
 }
 
-function ringWallAcross(start, end, servers, groups) {
-  const length = Math.hypot(end.x - start.x, end.y - start.y) || 1;
-  const [ux, uy] = [((end.x - start.x) / length) * RING_WALL_BEYOND, ((end.y - start.y) / length) * RING_WALL_BEYOND];
-  const first = servers.filter((uid) => groups.get(uid) === groups.get(servers[0]));
-  const others = servers.filter((uid) => !first.includes(uid));
-  return domSvg("g", { class: "ring-wall is-across", "data-wall": "across" },
-    domSvg("line", { class: "ring-wall-line", x1: start.x - ux, y1: start.y - uy, x2: end.x + ux, y2: end.y + uy }),
-    domSvg("title", { text: domCut(`nothing passes between ${first.join(" ")} and ${others.join(" ")}`, 200) }));
+function ringMiddle(points) {
+  const mean = (axis) => points.reduce((sum, point) => sum + point[axis], 0) / points.length;
+  return { x: mean("x"), y: mean("y") };
+}
+
+function ringWallAcross(hub, ends) {
+  const lines = ends.map((end) => {
+    const line = { x1: hub.x, y1: hub.y, x2: end.x, y2: end.y };
+    const tip = ringAlong(line, 1 + RING_WALL_BEYOND / Math.hypot(end.x - hub.x, end.y - hub.y));
+    return domSvg("line", { class: "ring-wall-line", ...line, x2: tip.x, y2: tip.y });
+  });
+  return domSvg("g", { class: "ring-wall", "data-wall": "across" }, ...lines, domSvg("title", { text: "nothing passes this wall" }));
 }
 
 function ringWallBar(from, to, isBothWays, words) {

@@ -93,7 +93,8 @@ function spacetimeChosenNode(item, place, run) {
     );
   }
   const short = `★ link ${event.instance} is chosen${item.value ? `: ${item.value}` : ""}`;
-  const forms = [`${short}  ·  ${event.proposal_id} by ${item.acceptors.join(", ")}`, short];
+  // The left-to-right mark keeps a Hebrew or Arabic value from pulling in the number after it.
+  const forms = [`${short}\u200e  ·  ${event.proposal_id} by ${item.acceptors.join(", ")}`, short];
   node.append(...spacetimePill(forms, (xs[0] + xs.at(-1)) / 2, item.y + em * 1.65, place));
   colourChoice(node, run, event.instance, event.proposal_id);
   return node;

@@ -89,7 +89,7 @@ export function createSpacetimeView(element, store, actions, { compared = false 
   const anchor = (run, height) => {
     if (known.run !== run) return null;
     const inside = scene.presentAt(known.at) - scroller.scrollTop;
-    if (inside > 0 && inside < height) return (at) => scene.presentAt(at) - inside;
+    if (inside > 0 && inside < known.height) return (at) => scene.presentAt(at) - (inside * height) / known.height;
     const event = Math.min(scene.countAbove(scroller.scrollTop + height / 2), run.events.length - 1);
     return () => scene.place.top(event) - height / 2;
   };
@@ -124,6 +124,9 @@ export function createSpacetimeView(element, store, actions, { compared = false 
     const least = state.compare === null ? height : height * SPACETIME_FORK;
     spacer.style.height = `${Math.max(0, placed.height - least)}px`;
     spacer.style.width = `${placed.width}px`;
+    // If the columns do not fit, show the servers rather than the clients beside them.
+    const xs = placed.columns.filter(({ client }) => !client).map(({ x }) => x);
+    if (known.run !== run || known.width !== width) scroller.scrollLeft = (xs[0] + xs.at(-1) - width) / 2;
   };
 
   const draw = () => {
