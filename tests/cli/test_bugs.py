@@ -74,9 +74,11 @@ def test_a_bug_for_beginners_shows_its_harm_first(name: str) -> None:
         "read-from-anybody": r'client-2: ok, link 2.*\n.*get.*\n.*ok "x"',
     }.get(name, "chosen AGAIN")
 
-    shown = run(name).output.partition("\nmistake")[0]
+    shown, _, description = run(name).output.partition("\nmistake")
 
     assert re.search(rf"{ending}.*\nLegend", shown)
+    assert "2.A is proposal number 2 of server A" in shown
+    assert "chosen AGAIN" not in shown or "I1 Agreement:" in description
     assert len(shown.splitlines()) <= 40
     assert not re.search(r"\b1\.[A-E]", shown)
 

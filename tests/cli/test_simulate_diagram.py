@@ -4,7 +4,7 @@ import pickle
 
 from multipaxos.instruments.cli.simulate_diagram import diagram_of
 from multipaxos.instruments.cli.simulated_storage import real_run
-from multipaxos.instruments.invariants.names import PROMISE_KEPT
+from multipaxos.instruments.invariants.names import HARMLESS_COPY, PROMISE_KEPT
 from multipaxos.instruments.invariants.violation import blame
 from multipaxos.instruments.simulation.plan import RunPlan
 
@@ -22,3 +22,18 @@ def test_a_violation_at_a_link_without_any_traced_step_is_drawn() -> None:
 
     assert 'HERE: forgets "x, y: z"' in drawn
     assert "I3 PromiseKept is broken" in drawn
+
+
+def test_a_long_reason_for_a_halt_takes_few_rows_whatever_its_punctuation() -> None:
+    """Only its length decides where it is cut."""
+    plan = RunPlan(seed=1, seconds=1, faults="none", founded=True, traced=True)
+    run = real_run(plan)
+    run.play()
+    violation = blame(HARMLESS_COPY, None, "A", "halts")
+    run.cluster.servers["A"].trace.halted("No. 7: full" + " advice" * 100)
+    run.cluster.servers["A"].trace.record("violated", violation.traced)
+
+    rows = [*map(str, diagram_of(run.cluster.trace.events, plan, violation, 80))]
+
+    assert any("No. 7: full" in row for row in rows)
+    assert sum("advice" in row for row in rows) == 4

@@ -30,7 +30,8 @@ def test_a_replay_follows_a_bug_to_the_second_chosen_value(bug: Bug) -> None:
     case, found = case_of(bug.name), disaster_of(bug.name)
 
     assert found.violation is not None
-    assert found.violation.name == (AGREEMENT if AGREEMENT in bug.breaks else bug.breaks[0])
+    explored = [example.breaks for example in bug.shortest]
+    assert found.violation.name == (AGREEMENT if AGREEMENT in explored else bug.breaks[0])
     on_the_way = case.on_the_way(found)
     assert {broken.violation.name for broken in on_the_way} & set(bug.breaks)
     assert on_the_way[-1].step == len(found.path)

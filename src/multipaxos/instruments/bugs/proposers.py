@@ -135,6 +135,7 @@ class KeepsItsOwnValue(PaxosInstance):
 
 @bug(
     "any-value",
+    breaks=(VALUE_IS_SAFE, AGREEMENT),
     plan={"focus": "rounds", "founded": True, "seconds": 1.0, "rate": 20.0},
     bounds={"rounds": 2},
     shortest={VALUE_IS_SAFE: (9, 74_833)},

@@ -24,8 +24,7 @@ class IgnoresRequestIDs(BaseReplicatedValue):
     Applies a request as often as it is sent.
 
     Mistake: a client that got no answer asks again, through another server; both servers propose
-    the request, and both proposals are chosen. Any write between the two is overwritten by the
-    older value.
+    the request, and both proposals are chosen. So an increment counts twice.
 
     Rule: each request is applied once. The client gives it an id, and the state machine remembers
     each client's latest id (Schneider, State Machine Approach, 1990; Viewstamped Replication

@@ -9,7 +9,6 @@ from multipaxos.instruments.diagram import Scene, collapse, select, stage
 from multipaxos.instruments.diagram.selection import (
     outlined_around,
     outlined_before,
-    with_short_halts,
     without_endless_rounds,
     without_refusals,
     without_repeats,
@@ -43,7 +42,7 @@ def diagram_of(
     def drawn(scene: Scene) -> list[Text]:
         return [*draw_with_legend(collapse(scene), width=width).split("\n")]
 
-    whole = with_short_halts(stage(events))
+    whole = stage(events)
     scene = _with_blamed_step(_relevant_links(whole, plan, violation), whole, violation)
     scene, left_out = without_repeats(scene), ""
     if violation.name == PROGRESS:

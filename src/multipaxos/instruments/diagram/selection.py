@@ -1,6 +1,5 @@
 """Shortens a long diagram: selects a time range or a link, and collapses repetition."""
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
@@ -37,7 +36,6 @@ OF_LIVES = frozenset(
 
 NOTHING_ELSE = ", nothing else"
 REPETITION = "repetitions"
-_BEFORE_ADVICE = re.compile(r"(: .*?)[:.] .*")
 
 
 def select(
@@ -95,7 +93,7 @@ def outlined_before(scene: Scene, link: int | None) -> Scene:
     """
     steps = scene.steps
     is_later = [link is not None and (step.instance or 0) >= link for step in steps]
-    headings = (at for at, step in enumerate(steps) if is_later[at] and _is_heading(step))
+    headings = (at for at, step in enumerate(steps) if is_later[at] and is_heading(step))
     begin = next(headings, len(steps))
     calls = [at for at, s in enumerate(steps[:begin]) if _is_call(s, scene)]
     outline = (
@@ -111,7 +109,7 @@ def _is_call(step: DiagramStep, scene: Scene) -> bool:
 
 
 def _is_outline(step: DiagramStep) -> bool:
-    if step.routine or _is_heading(step):
+    if step.routine or is_heading(step):
         return False
     return isinstance(step, Banner) or (isinstance(step, Note) and step.kind in OF_LIVES)
 
@@ -191,17 +189,6 @@ def _is_choice(step: DiagramStep) -> bool:
     return isinstance(step, Banner) and step.kind is BannerKind.CHOSEN
 
 
-def with_short_halts(scene: Scene) -> Scene:
-    """Keep only why a server halts, without the advice for its operator."""
-    steps = (
-        replace(step, words=_BEFORE_ADVICE.sub(r"\1", step.words))
-        if isinstance(step, Note) and step.kind == "halted"
-        else step
-        for step in scene.steps
-    )
-    return replace(scene, steps=tuple(steps))
-
-
 def _without(scene: Scene, places: set[int]) -> Scene:
     """Leave out the steps at these *places*, apart from those of the last instant."""
     dropped = {at for at in places if scene.steps[at].seconds < scene.steps[-1].seconds}
@@ -258,10 +245,11 @@ def _beginning_of_blamed(steps: Sequence[DiagramStep]) -> int:
     """Return where the last BLAMED_STEPS begin, or the heading of their link shortly before."""
     begin = max(0, len(steps) - BLAMED_STEPS)
     before = reversed(range(max(0, begin - BLAMED_STEPS), begin + 1)) if steps else ()
-    return next((at for at in before if _is_heading(steps[at])), begin)
+    return next((at for at in before if is_heading(steps[at])), begin)
 
 
-def _is_heading(step: DiagramStep) -> bool:
+def is_heading(step: DiagramStep) -> bool:
+    """Tell whether *step* is the line that begins a link."""
     return isinstance(step, Banner) and step.kind is BannerKind.LINK
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from rich.text import Text
 
 from multipaxos.instruments.diagram.layout import Layout, Row, cells_of, lay_out, shortened
-from multipaxos.instruments.diagram.selection import NOTHING_ELSE, collapse, select
+from multipaxos.instruments.diagram.selection import NOTHING_ELSE, collapse, is_heading, select
 from multipaxos.instruments.diagram.staging import stage
 from multipaxos.instruments.diagram.steps import (
     Arrow,
@@ -48,6 +48,7 @@ LEGEND: Sequence[tuple[Callable[[DiagramStep], bool], str]] = (
     (lambda step: Life.TRUSTING in step.lives.values(), "M trusts its own lease"),
     (lambda step: Life.PAUSED in step.lives.values(), ": paused"),
     (lambda step: Life.OUTSIDE in step.lives.values(), ". no member"),
+    (lambda step: step.instance is not None, "2.A is proposal number 2 of server A"),
 )
 """The legend's entries, each with a test for whether a step uses its mark."""
 
@@ -89,8 +90,9 @@ def draw_text(scene: Scene, *, width: int = WIDTH, wraps: bool = False) -> Text:
 
 def draw_with_legend(scene: Scene, *, width: int, wraps: bool = False) -> Text:
     """Return *scene* as :func:`draw_text` does, and below it the legend, if it has any marks."""
-    drawn, marks = draw_text(scene, width=width, wraps=wraps), legend(scene)
-    return Text.assemble(drawn, ("\nLegend: ", "dim"), marks) if marks else drawn
+    drawn = draw_text(scene, width=width, wraps=wraps)
+    marks = textwrap.fill(legend(scene).plain, width, initial_indent="Legend: ")
+    return Text.assemble(drawn, "\n", (marks, "dim")) if marks else drawn
 
 
 class _Wrapper(textwrap.TextWrapper):
@@ -113,7 +115,7 @@ class _Pen:
     def lines(self) -> list[Text]:
         """Return all rows as lines."""
         steps = self.scene.steps
-        if not (steps and _is_link(steps[0])):
+        if not (steps and is_heading(steps[0])):
             self._head("")
         for step in steps:
             match step:
@@ -188,8 +190,7 @@ class _Pen:
             row.write(column + 1 if goes_right else column - 2 - width, f" {part} ", style)
 
     def _wrapped(self, words: str, room: int) -> list[str]:
-        if not self._wraps:
-            return _Wrapper(max(20, room)).wrap(words)
+        room = room if self._wraps else max(20, room)
         parts = _Wrapper(room, max_lines=WRAPPED_ROWS_MAX, placeholder="...").wrap(words)
         return [shortened(part, room) for part in parts]
 
@@ -239,10 +240,6 @@ class _Pen:
         else:
             shown = shortened(words, room_left)
             row.write(left - 2 - len(cells_of(shown)), f" {shown} ", style)
-
-
-def _is_link(step: DiagramStep) -> bool:
-    return isinstance(step, Banner) and step.kind is BannerKind.LINK
 
 
 def _fits(label: str, arrow: Arrow, room: int) -> bool:

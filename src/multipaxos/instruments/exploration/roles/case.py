@@ -19,13 +19,14 @@ def role_case(bounds: Mapping[str, int], bug: Bug | None = None) -> Case:
     """
     Return the exploration of the roles within *bounds*. Raises BoundsError.
 
-    A *bug* supplies defaults for the bounds. If it breaks agreement, the search continues until two
-    values are chosen, and the invariants that broke earlier are reported afterwards.
+    A *bug* supplies defaults for the bounds. If two chosen values are known to be in reach, the
+    search continues until then, and the invariants that broke earlier are reported afterwards.
     """
     # Without a crash there is less to search, and most bugs need none.
     usual = {} if bug is None else {"crashes": 0, **bug.bounds}
     whole = RoleBounds(**{**usual, **bounds})
-    checked = (AGREEMENT,) if bug is not None and AGREEMENT in bug.breaks else NAMES
+    is_in_reach = bug is not None and any(run.breaks == AGREEMENT for run in bug.shortest)
+    checked = (AGREEMENT,) if is_in_reach else NAMES
     return Case(
         model=_model(whole, bug, checked),
         title="one link, agreed on by the roles of composable_paxos",
