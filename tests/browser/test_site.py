@@ -159,6 +159,8 @@ def test_the_run_of_a_question_can_be_changed(page: Page, site: str) -> None:
     page.driver.get(f"{site}runs/08_delayed_accept.html#at=62")
     page.wait_for_run()
     assert page.at == 62
+    page.go_to("#at=154")
+    page.wait(lambda: page.at == 154, "the moment of another question")
 
     page.click("[data-manual=servers] summary")
     page.click("[data-manual=servers] [data-command='crash B']")

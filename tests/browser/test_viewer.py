@@ -369,6 +369,17 @@ def test_no_message_is_drawn_beyond_a_partition(page: Page, name: str) -> None:
     assert set(in_ring) == set(in_diagram) == {False}
 
 
+def test_a_message_that_waits_at_the_end_stops_before_the_wall(page: Page) -> None:
+    """Also where the columns stand close together."""
+    page.resize(390, 844)
+    page.open_script("servers A B C D E\npartition A B | C D E\npropose B x\n")
+    page.settle()
+
+    in_ring, in_diagram = page.run(BEYOND_THE_WALL)
+
+    assert set(in_ring) == set(in_diagram) == {False}
+
+
 def test_only_the_messages_of_the_current_step_stand_out(page: Page) -> None:
     """The caption is about two Accepts and their answers."""
     page.open("#scenario=09_partition_of_five&at=90")
@@ -449,3 +460,11 @@ def test_a_value_from_right_to_left_leaves_the_proposal_number_whole(page: Page)
     """)
 
     assert value < number
+
+
+def test_no_label_is_cut_in_the_middle_of_an_emoji(page: Page) -> None:
+    """Half of one would show as a box."""
+    page.open_script("propose A a" + "\N{GRINNING FACE}" * 20 + "\ndeliver all\n")
+    page.settle()
+
+    assert page.run("return document.querySelector('main').textContent.isWellFormed()")

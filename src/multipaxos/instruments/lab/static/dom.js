@@ -1,6 +1,8 @@
 // Elements without markup: text is always textContent, so that no value of a trace can become HTML.
 
 const DOM_SVG = "http://www.w3.org/2000/svg";
+/** The path of the star that marks a choice, with a radius of 15. */
+export const DOM_STAR = "M0 -15 L4.4 -5.2 L15 -4.3 L6.9 2.7 L9.4 13 L0 7.4 L-9.4 13 L-6.9 2.7 L-15 -4.3 L-4.4 -5.2 Z";
 
 function domFill(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
@@ -33,11 +35,11 @@ export function domSay(element, text) {
   if (element.textContent !== text) element.textContent = text;
 }
 
-/** Cut *text* to *length* characters, the last of them an ellipsis. */
+/** Cut *text* to *length* characters, the last of them an ellipsis. No half of an emoji remains. */
 export function domCut(text, length) {
   const whole = String(text);
   if (whole.length <= length) return whole;
-  return length < 2 ? "…" : `${whole.slice(0, length - 1)}…`;
+  return length < 2 ? "…" : `${whole.slice(0, length - 1).replace(/\p{Surrogate}$/u, "")}…`;
 }
 
 /** Return the first of *forms*, the longest one, that has no more than *length* characters; else cut the last. */

@@ -1,8 +1,8 @@
 // The help: how to read the pictures, and the keys.
 
 import { controlClose } from "./controls.js";
-import { domNode, domSvg } from "./dom.js";
-import { spacetimeSign, spacetimeStar } from "./spacetime-marks.js";
+import { DOM_STAR, domNode, domSvg } from "./dom.js";
+import { spacetimeSign } from "./spacetime-marks.js";
 
 const helpLine = (name, x1, y1, x2, y2) => domSvg("line", { class: name, x1, y1, x2, y2 });
 const helpMark = (name, sign, x, y) => domSvg("path", { class: name, d: spacetimeSign(sign, 5).path, transform: `translate(${x},${y})` });
@@ -12,7 +12,7 @@ const helpLease = (name, x, width) => domSvg("g", { class: name }, domSvg("rect"
 const helpSigns = () => [
   [
     "A value is chosen: a quorum has accepted one number. Nobody may know it yet.",
-    domSvg("polygon", { class: "st-star", points: spacetimeStar(10), transform: "translate(20,11)" }),
+    domSvg("path", { class: "st-star", d: DOM_STAR, transform: "translate(20,11) scale(0.67)" }),
   ],
   [
     "A message; its colour is that of the value that its round proposes. An open dot is where it is now.",

@@ -136,6 +136,7 @@ function labStart() {
     const asked = read();
     if (asked === null) return;
     if (asked.script !== null || asked.scenario !== null) labOpen(store, actions, api, asked);
+    else if (api.holdsRun && asked.at) actions.goTo(asked.at);
     else actions.notice(asked.problems.join(" "));
     labPanel(actions, api, tabs);
   });

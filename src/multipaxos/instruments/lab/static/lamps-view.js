@@ -47,8 +47,7 @@ function lampsOne(invariant, store, actions) {
     const { run, at } = store.state;
     const index = run.state(at).broken[invariant.name];
     if (index === undefined) return;
-    actions.goTo(Math.max(at, run.payload.violations[index].event + 1));
-    actions.select({ kind: "violation", index });
+    actions.select({ kind: "event", index: run.payload.violations[index].event });
   };
   return domNode("li", {},
     domNode("button", { type: "button", class: "lamp bar is-spread", "data-lamp": number, onclick: choose },

@@ -11,16 +11,10 @@ const PICTURE_INHERITED = [
   "fill", "fill-opacity", "stroke", "stroke-width", "stroke-dasharray", "stroke-linecap",
   "stroke-linejoin", "stroke-opacity", "font-family", "font-size", "font-style", "font-weight",
   "font-variant-numeric", "letter-spacing", "text-anchor", "paint-order", "visibility",
-  "marker-start", "marker-mid", "marker-end",
 ];
 const PICTURE_OWN = new Map([
   ["opacity", "1"], ["dominant-baseline", "auto"], ["text-decoration-line", "none"],
-  ["clip-path", "none"], ["mask", "none"], ["filter", "none"],
 ]);
-const PICTURE_MOVED = ["transform", "transform-origin", "transform-box"];
-const PICTURE_DRAWN =
-  "g, path, line, rect, circle, ellipse, polygon, polyline, text, tspan, image, use, foreignObject";
-const PICTURE_PAINTS = new Set(["fill", "stroke"]);
 const PICTURE_PAGE_ONLY = /^(class|style|tabindex|role|focusable|data-.*|aria-.*)$/;
 
 /** Return *svg*, an element of the page, as the text of an SVG file, called *title*. */
@@ -46,42 +40,25 @@ function pictureWritable(text) {
 /** Write into *copy*, and all in it, how *original* looks; *above* is how what is around it looks. */
 function pictureInline(original, copy, above) {
   const style = getComputedStyle(original);
-  if (style.display === "none" && copy.matches(PICTURE_DRAWN)) {
+  if (style.display === "none" && copy instanceof SVGGraphicsElement) {
     copy.remove();
     return;
   }
   const children = [...copy.children];
-  const isMoved = !copy.hasAttribute("transform") && style.transform !== "none";
   for (const { name } of [...copy.attributes]) {
     if (PICTURE_PAGE_ONLY.test(name)) copy.removeAttribute(name);
   }
   for (const name of PICTURE_INHERITED) {
     const value = style.getPropertyValue(name);
     copy.removeAttribute(name);
-    if (value && value !== above?.getPropertyValue(name)) pictureSet(copy, name, value);
+    if (value && value !== above?.getPropertyValue(name)) copy.setAttribute(name, value);
   }
   for (const [name, usual] of PICTURE_OWN) {
     const value = style.getPropertyValue(name);
     copy.removeAttribute(name);
-    if (value && value !== usual) pictureSet(copy, name.replace(/-line$/, ""), value);
-  }
-  if (isMoved) {
-    for (const name of PICTURE_MOVED) copy.style.setProperty(name, style.getPropertyValue(name));
+    if (value && value !== usual) copy.setAttribute(name.replace(/-line$/, ""), value);
   }
   children.forEach((child, place) => pictureInline(original.children[place], child, style));
-}
-
-/** Set the attribute *name*; of a colour, how much it lets through is written apart, as of old. */
-function pictureSet(copy, name, value) {
-  const parts = PICTURE_PAINTS.has(name) ? /^rgba\((.+),\s*([\d.]+)\)$/.exec(value) : null;
-  if (parts === null) {
-    copy.setAttribute(name, value);
-  } else if (Number(parts[2]) === 0) {
-    copy.setAttribute(name, "none");
-  } else {
-    copy.setAttribute(name, `rgb(${parts[1]})`);
-    copy.setAttribute(`${name}-opacity`, parts[2]);
-  }
 }
 
 /** Return a sheet in the colour that is behind *svg*: a picture in the dark needs it. */

@@ -54,7 +54,7 @@ function ringMessage(run, { index, chord, point, label, isAside, isBehind, isSel
   const line = domSvg("line", { class: "ring-wire", ...chord });
   line.style.stroke = colour;
   const dot = domSvg("g", { class: "ring-dot" }, domSvg("circle", { r: 10 }), domSvg("text", { class: "ring-kind", x: label.x, y: label.y, "text-anchor": label.anchor, text: label.text }));
-  dot.style.transform = `translate(${point.x.toFixed(1)}px, ${point.y.toFixed(1)}px)`;
+  dot.setAttribute("transform", `translate(${point.x.toFixed(1)} ${point.y.toFixed(1)})`);
   dot.firstChild.style.fill = colour;
   group.append(line, dot, domSvg("title", { text: domCut(`${message.sender} → ${message.receiver}: ${message.text}`, 300) }));
   return group;

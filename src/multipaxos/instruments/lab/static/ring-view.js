@@ -55,7 +55,8 @@ function ringDraw({ run, at, selection }, room, svg, wires, cards) {
 
 /** Return the choice that is selected, or was just made. */
 function ringChoice({ payload: { decisions } }, at, selection) {
-  return selection?.kind === "decision" ? decisions[selection.index] : decisions.find(({ event }) => event === at - 1);
+  const choiceAt = (place) => decisions.find(({ event }) => event === place);
+  return (selection?.kind === "event" && choiceAt(selection.index)) || choiceAt(at - 1);
 }
 
 /** Restore the focus after a redraw. */

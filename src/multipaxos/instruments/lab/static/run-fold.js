@@ -78,17 +78,11 @@ function runAcceptedEarly(server, event) {
   return { early: [...kept, vote].sort((one, other) => one.link - other.link) };
 }
 
-const runLogged = ({ log }, entry) => ({ log: [...log.slice(-RUN_LOG_LINKS), entry] });
-
-function runClosed(server, event) {
-  const closed = runLogged(server, { link: event.instance, value: event.words });
-  const next = event.instance + 1;
+/** Log the *entry* of a decided link, and go on to the next link unless the server is there already. */
+function runClosed(server, entry) {
+  const closed = { log: [...server.log.slice(-RUN_LOG_LINKS), entry] };
+  const next = entry.link + 1;
   return server.link !== null && server.link >= next ? closed : { ...closed, link: next, memory: RUN_BLANK };
-}
-
-function runCaughtUp(server, event) {
-  const closed = runLogged(server, { link: event.instance - 1, value: event.words, isState: true });
-  return server.link !== null && server.link >= event.instance ? closed : { ...closed, link: event.instance, memory: RUN_BLANK };
 }
 
 function runTimers(server, event) {
@@ -145,9 +139,9 @@ function runServerPatch(server, event, isSimulated) {
       return runAcceptedEarly(server, event);
     case "resolved":
     case "learned":
-      return runClosed(server, event);
+      return runClosed(server, { link: event.instance, value: event.words });
     case "caught up":
-      return runCaughtUp(server, event);
+      return runClosed(server, { link: event.instance - 1, value: event.words, isState: true });
     case "timer set":
     case "timer fired":
     case "timer cancelled":

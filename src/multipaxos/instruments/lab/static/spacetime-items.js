@@ -16,7 +16,7 @@ export const SPACETIME_DRAWN_MAX = 900;
 function spacetimeArrowEnd(message, { x1, y1, x2, y2 }, place) {
   if (message.fate === "dropped") return { x: x1 + (x2 - x1) * 0.72, y: y2 };
   if (message.ended !== null) return { x: x2, y: y2 };
-  const reach = Math.min(Math.abs(x2 - x1) * 0.3, place.em * 2.6);
+  const reach = Math.min(place.gap * 0.3, place.em * 2.6); // short of any wall
   return { x: x1 + Math.sign(x2 - x1) * reach, y: y1 + place.row * 0.5 };
 }
 
@@ -62,7 +62,7 @@ function spacetimeEventItem(payload, index, place, known) {
   const base = { key: `e${index}`, index, event: index, y, top: y - place.row, bottom: y + 1.4 * place.row };
   if (event.kind === "chosen") {
     const acceptors = (event.acceptors ?? []).filter((name) => place.x.has(name));
-    return { ...base, type: "chosen", decision: known.decisions.get(index), acceptors, value: event.words };
+    return { ...base, type: "chosen", acceptors, value: event.words };
   }
   if (event.kind === "violated") {
     const harm = payload.invariants.find(({ name }) => name === event.name)?.harm;
@@ -171,7 +171,6 @@ export function spacetimeLayout(payload, filter) {
       steps,
       members: runMemberChanges(payload.events),
       broken: spacetimeBroken(payload),
-      decisions: new Map(payload.decisions.map((decision, index) => [decision.event, index])),
     },
   };
 }

@@ -111,14 +111,3 @@ export function spacetimeSign(sign, size) {
   const filled = ["play", "pause", "full", "crown", "disk", "dot"].includes(sign);
   return { path: spacetimePath(sign, size), filled };
 }
-
-/** Return the points of a star around the origin. */
-export function spacetimeStar(radius) {
-  const points = [];
-  for (let corner = 0; corner < 10; corner += 1) {
-    const length = corner % 2 ? radius * 0.45 : radius;
-    const angle = (Math.PI * corner) / 5 - Math.PI / 2;
-    points.push(`${(length * Math.cos(angle)).toFixed(2)},${(length * Math.sin(angle)).toFixed(2)}`);
-  }
-  return points.join(" ");
-}

@@ -1,14 +1,14 @@
 // One SVG node for one item of the space-time diagram.
 
 import { colourChoice, proposalColour } from "./colour.js";
-import { domCut, domFit, domSvg } from "./dom.js";
+import { DOM_STAR, domCut, domFit, domSvg } from "./dom.js";
 import {
   spacetimeArrowNode,
   spacetimeArrowSaid,
   spacetimeCallNode,
   spacetimeRoom,
 } from "./spacetime-arrow.js";
-import { spacetimeSign, spacetimeStar } from "./spacetime-marks.js";
+import { spacetimeSign } from "./spacetime-marks.js";
 
 const SPACETIME_BOLD = 0.56; // width of a bold letter, in em of the page
 
@@ -81,14 +81,14 @@ function spacetimeChosenNode(item, place, run) {
   const event = run.payload.events[item.index];
   const xs = item.acceptors.map((name) => place.x.get(name)).sort((a, b) => a - b);
   if (!xs.length) xs.push(place.x.get(event.server) ?? place.width / 2);
-  const node = domSvg("g", { class: "st-item st-chosen", "data-decision": item.decision });
+  const node = domSvg("g", { class: "st-item st-chosen", "data-decision": true });
   node.append(domSvg("line", { class: "st-chosen-bar", x1: xs[0], x2: xs.at(-1), y1: item.y, y2: item.y }));
   for (const x of xs) {
     node.append(
-      domSvg("polygon", {
+      domSvg("path", {
         class: "st-star",
-        points: spacetimeStar(em * 0.95),
-        transform: `translate(${x},${item.y})`,
+        d: DOM_STAR,
+        transform: `translate(${x},${item.y}) scale(${em / 16})`,
       }),
     );
   }

@@ -6,7 +6,6 @@ import { spacetimeSearch } from "./spacetime-rows.js";
 
 function spacetimeSelectionOf(item) {
   if (item.type === "arrow") return { kind: "message", index: item.index };
-  if (item.type === "chosen") return { kind: "decision", index: item.decision };
   return { kind: "event", index: item.index };
 }
 

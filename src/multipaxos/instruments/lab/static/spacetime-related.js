@@ -41,14 +41,12 @@ function spacetimeOfDecision(layout, decision) {
 /** Return the keys of the items that belong to *selection*, the selected one first. */
 export function spacetimeRelated(selection, layout) {
   if (!selection || selection.index === undefined) return [];
-  const { events, messages, decisions, violations } = layout.payload;
+  const { events, messages, decisions } = layout.payload;
   const { kind, index } = selection;
   if (kind === "event" && events[index]) {
     const decision = decisions.find((each) => each.event === index);
     return decision ? spacetimeOfDecision(layout, decision) : spacetimeOfEvent(layout, index);
   }
   if (kind === "message" && messages[index]) return spacetimeOfMessage(layout, index);
-  if (kind === "decision" && decisions[index]) return spacetimeOfDecision(layout, decisions[index]);
-  if (kind === "violation" && violations[index]) return spacetimeOfEvent(layout, violations[index].event);
   return [];
 }

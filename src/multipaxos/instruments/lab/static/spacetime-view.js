@@ -126,7 +126,7 @@ export function createSpacetimeView(element, store, actions, { compared = false 
     spacer.style.width = `${placed.width}px`;
     // If the columns do not fit, show the servers rather than the clients beside them.
     const xs = placed.columns.filter(({ client }) => !client).map(({ x }) => x);
-    if (known.run !== run || known.width !== width) scroller.scrollLeft = (xs[0] + xs.at(-1) - width) / 2;
+    if (known.run !== run || known.width !== width) scroller.scrollLeft = Math.min(xs[0] - 2 * em, xs.at(-1) + 3 * em - width);
   };
 
   const draw = () => {

@@ -1,6 +1,6 @@
 // A picture of the story: one instant of a run.
 
-import { domSvg } from "./dom.js";
+import { DOM_STAR, domSvg } from "./dom.js";
 import { storyCard } from "./story-card.js";
 import { storyLabelPlace, storyOutline, storyOverlaps, storyStarPlace } from "./story-outline.js";
 import { storyAddressed, storyParking } from "./story-parking.js";
@@ -9,7 +9,6 @@ import { storyClock, storyCrown, storyCustomer, storyMessage, storyText, storyWi
 import { storyHasChoices, storySaid } from "./story-words.js";
 
 const STORY_TEXT_MIN = 10.2; // pixels
-const STORY_STAR = "M0 -15 L4.4 -5.2 L15 -4.3 L6.9 2.7 L9.4 13 L0 7.4 L-9.4 13 L-6.9 2.7 L-15 -4.3 L-4.4 -5.2 Z";
 
 /** Return the attributes that make a shape the button for *target*, if there is anything to do to it. */
 function storyButton(target, label, { offers }) {
@@ -69,7 +68,7 @@ function storyChoices(scene, places, before, around) {
     const { x, y } = storyStarPlace(places, by, place);
     const isNew = !before?.chosen[index];
     const name = `choice is-${value[0]}${isBroken ? " is-wrong" : ""}${isNew ? " is-drawn" : ""}`;
-    const star = domSvg("path", { class: "star", d: STORY_STAR });
+    const star = domSvg("path", { class: "star", d: DOM_STAR });
     return {
       outline: domSvg("g", { class: name }, storyOutline(places, by, place, { class: "outline" })),
       star: domSvg("g", { class: name, transform: `translate(${x} ${y})` }, star),

@@ -6,6 +6,7 @@ import { timebarPlaces } from "./timebar-places.js";
 import { createTimebarPlayer } from "./timebar-player.js";
 
 const TIMEBAR_SPEEDS = [0.25, 0.5, 1, 2, 4, 8, 16];
+const TIMEBAR_WIDTH = 1000; // units across the ticks, which are stretched to the slider's width
 const TIMEBAR_LANES = { marks: [18, 24], refusals: [9, 16], decisions: [0, 16], violations: [0, 24] };
 
 // Each sign is 20 high: how wide it is, and its path. A step back has the mirror image.
@@ -38,21 +39,15 @@ function timebarButtons(name, go, ...titles) {
   return [-1, 1].map((direction, place) => controlSign(timebarSign(name, direction), titles[place], () => go(direction)));
 }
 
-/** Draw the places of one kind as ticks: one path, with at most one tick a pixel. */
-function timebarTicks(name, places, last, width) {
+/** Draw the places of one kind as ticks: one path, with at most one tick a unit. */
+function timebarTicks(name, places, last) {
   const [top, bottom] = TIMEBAR_LANES[name];
-  const seen = new Set();
-  const parts = [];
-  for (const at of places) {
-    const x = Math.round(last > 1 ? ((at - 1) / (last - 1)) * width : 0);
-    if (seen.has(x)) continue;
-    seen.add(x);
-    parts.push(`M${x},${top}V${bottom}`);
-  }
+  const xs = new Set(places.map((at) => Math.round(((at - 1) / Math.max(1, last - 1)) * TIMEBAR_WIDTH)));
+  const parts = [...xs].map((x) => `M${x},${top}V${bottom}`);
   return domSvg("path", { class: `tick is-${name}`, d: parts.join("") });
 }
 
-function timebarTrack(actions) {
+function timebarTrack(store, actions) {
   const slider = domNode("input", {
     type: "range",
     min: 1,
@@ -64,22 +59,15 @@ function timebarTrack(actions) {
     "data-time": "slider",
     oninput: () => actions.goTo(slider.valueAsNumber),
   });
-  const ticks = domSvg("svg", { class: "timebar-ticks", "aria-hidden": "true" });
+  const ticks = domSvg("svg", { class: "timebar-ticks", viewBox: `0 0 ${TIMEBAR_WIDTH} 24`, preserveAspectRatio: "none", "aria-hidden": "true" });
   const track = domNode("div", { class: "timebar-track" }, ticks, slider);
-  let known = {};
-  let width = 0;
-  // To ask for the width in the midst of a step would have the whole page laid out once more.
-  new ResizeObserver(([{ contentRect }]) => (width = contentRect.width)).observe(ticks);
+  const drawTicks = ({ events, payload }) => {
+    slider.max = events.length;
+    const places = timebarPlaces(payload);
+    ticks.replaceChildren(...Object.keys(TIMEBAR_LANES).map((name) => timebarTicks(name, places[name], events.length)));
+  };
+  store.watch(({ run }) => run && drawTicks(run), "run");
   const draw = (state) => {
-    if (known.run !== state.run || known.width !== width) {
-      known = { run: state.run, width };
-      const last = state.run?.events.length ?? 1;
-      slider.max = last;
-      const places = state.run ? timebarPlaces(state.run.payload) : {};
-      ticks.replaceChildren(
-        ...Object.keys(TIMEBAR_LANES).map((name) => timebarTicks(name, places[name] ?? [], last, width)),
-      );
-    }
     slider.value = state.at;
     slider.disabled = !state.run;
     if (state.run) slider.setAttribute("aria-valuetext", `event ${state.at} of ${state.run.events.length}`);
@@ -103,7 +91,7 @@ export function createTimebarView(element, store, actions) {
     title: "Speed of playing",
     onchange: () => store.set({ speed: Number(speed.value) }),
   });
-  const { track, draw: drawTrack } = timebarTrack(actions);
+  const { track, draw: drawTrack } = timebarTrack(store, actions);
   const group = (...nodes) => domNode("div", { class: "timebar-group" }, ...nodes);
   const jumps = (what, key) => timebarButtons(what, (way) => actions.jump(what, way), `Previous ${what} (Shift ${key})`, `Next ${what} (${key})`);
   const events = timebarButtons("event", actions.step, "One event back (←)", "One event forward (→)");
@@ -127,5 +115,4 @@ export function createTimebarView(element, store, actions) {
   createTimebarPlayer(store, actions);
   store.watch(drawPlay, "playing");
   store.watch(draw, "run", "at");
-  new ResizeObserver(draw).observe(track);
 }

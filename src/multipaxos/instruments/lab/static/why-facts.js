@@ -20,18 +20,7 @@ function whyProposalOf(payload, index) {
 function whyMessageFacts(payload, index) {
   const message = payload.messages[index];
   const proposal = message.kind === "Accept" ? whyMade(payload, message.link, message.proposal) : null;
-  const ended = message.ended !== null && message.fate === "delivered" ? message.ended : null;
-  let event = message.ended ?? message.sent ?? 0;
-  if (ended !== null && message.refused) {
-    const until = Math.min(payload.events.length, ended + 8);
-    for (let next = ended + 1; next < until; next += 1) {
-      if (payload.events[next].kind === "refused" && payload.events[next].server === message.receiver) {
-        event = next;
-        break;
-      }
-    }
-  }
-  return { event, message, proposal };
+  return { event: message.ended ?? message.sent, message, proposal };
 }
 
 /** Gather the facts of the selection of *state*: those of the event at its position if there is none. */
@@ -40,14 +29,6 @@ export function whyFacts(state) {
   const { selection } = state;
   if (selection?.kind === "message" && payload.messages[selection.index])
     return whyMessageFacts(payload, selection.index);
-  if (selection?.kind === "decision" && payload.decisions[selection.index]) {
-    const decision = payload.decisions[selection.index];
-    return { event: decision.event, decision };
-  }
-  if (selection?.kind === "violation" && payload.violations[selection.index]) {
-    const violation = payload.violations[selection.index];
-    return { event: violation.event, violation };
-  }
   if (selection?.kind === "server") {
     const told = (each) => each.server === selection.uid;
     const last = payload.events.slice(0, state.at).findLastIndex(told);
