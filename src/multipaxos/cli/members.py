@@ -41,7 +41,7 @@ force_option = click.option(
     "--force",
     is_flag=True,
     help="Do not check first that enough members answer. The cluster may then be unable to "
-    "decide anything, and recovering it may lose values.",
+    "take writes, and recovering it may lose values.",
 )
 
 
