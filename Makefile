@@ -14,15 +14,20 @@ ALGORITHM := tests/chain tests/commands tests/composable_paxos tests/internal_er
 	tests/scripting tests/test_composition.py tests/test_machines.py tests/waiting/test_watch.py
 # They search for minutes.
 ATTACKS := tests/exploration tests/simulation
-# Scripted runs of whole clusters, and the tools that record and check them.
-SIMULATED := tests/invariants tests/scenarios tests/trace
+# The tools that record and check runs.
+SIMULATED := tests/invariants tests/trace
 # What learners run: the course, the lab and the exercises; the example and the proof.
 TEACHING_1 := tests/attack tests/lab tests/practice
 TEACHING_2 := tests/example tests/spec
 # The search for costly requests.
 COSTS := tests/commands/test_costs.py::test_a_command_pays_for_its_work_as_it_goes
-# Campaigns of the recipes, and what builds and installs wheels.
-SLOW := tests/recipes/test_campaign.py tests/cli/test_install.py tests/packaging
+# Campaigns of the recipes and of the fuzzer, and what builds and installs wheels.
+SLOW := tests/fuzz tests/recipes/test_campaign.py tests/cli/test_install.py tests/packaging
+# All other tests are unit tests, which "make test" runs unless they are marked slow.
+NOT_UNITS := $(ATTACKS) $(SIMULATED) $(TEACHING_1) $(TEACHING_2) $(SLOW) tests/live tests/browser
+# About half their time.
+UNITS_1 := tests/chain tests/cli tests/commands tests/docs tests/runtime
+ignoring = $(patsubst %,--ignore=%,$(1))
 # A first look at real processes and sockets.
 LIVE_0 := tests/live/test_redis.py tests/live/test_proxy.py
 # About half the time of tests/live.
@@ -35,7 +40,7 @@ SKIPPED := build/skipped.txt
 together = mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED) && \
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) $(MAKE) --no-print-directory --jobs=$(1) --output-sync=target $(2) && \
 	$(BIN)/python tools/tell-skipped.py $(SKIPPED)
-.PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery applications wheels portable browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage units units-1 units-2 others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery applications wheels portable browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -66,14 +71,14 @@ quick: test-venv  ## run a one-minute sanity check
 quick-tests: test-venv
 	$(BIN)/pytest --quiet $(QUICK)
 
-test: test-venv  ## install into .venv and run all checks but the slowest; the first failures show within seconds
+test: test-venv  ## install into .venv and run the quick checks; the first failures show within seconds
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target bytecode format-check lint layers
-	+@$(call together,3,coverage others simulated types live-0)
+	+@$(call together,3,units-1 units-2 types live-0)
 
-test-slow: test-venv  ## run the rest: real servers, the lab, random runs, explorations, the proof and the course
+test-slow: test-venv  ## run the rest: coverage, real servers, the lab, random runs, explorations, the proof and the course
 	@$(MAKE) --no-print-directory bytecode
 	@# The tests of real servers often wait, so they run beside a job for each core.
-	+@$(call together,4,live-2 live-1 attacks browser slow teaching-2 teaching-1)
+	+@$(call together,4,live-2 live-1 coverage attacks browser slow others teaching-2 teaching-1 simulated)
 
 check: test  ## run everything that CI runs: test, and then test-slow
 	@$(MAKE) --no-print-directory test-slow
@@ -110,13 +115,21 @@ coverage: test-venv  ## run the tests of the algorithm; require full branch cove
 	$(BIN)/coverage run -m pytest $(ALGORITHM) --deselect=$(COSTS)
 	$(BIN)/coverage report
 
-others: test-venv  ## run the tests that no other target runs
-	$(BIN)/pytest $(patsubst %,--ignore=%,$(ALGORITHM) $(ATTACKS) $(SIMULATED) $(TEACHING_1) $(TEACHING_2) $(SLOW) tests/live tests/browser)
+units: units-1 units-2  ## run the unit tests that are not marked slow; --jobs=2 halves the time
+
+units-1: test-venv
+	$(BIN)/pytest -m "not slow" $(UNITS_1) $(call ignoring,$(NOT_UNITS))
+
+units-2: test-venv
+	$(BIN)/pytest -m "not slow" $(call ignoring,$(UNITS_1) $(NOT_UNITS))
+
+others: test-venv  ## run the slow tests that no other target runs
+	$(BIN)/pytest -m slow $(call ignoring,$(ALGORITHM) $(NOT_UNITS))
 
 slow: test-venv
 	$(BIN)/pytest $(COSTS) $(SLOW)
 
-simulated: test-venv  ## run the scenarios, and the tests of the invariants and of traces
+simulated: test-venv  ## run the tests of the invariants and of traces
 	$(BIN)/pytest $(SIMULATED)
 
 teaching: teaching-1 teaching-2  ## run the tests of the example, the lab, the exercises, the course and the proof
@@ -139,7 +152,7 @@ live-1: test-venv
 	$(BIN)/pytest $(LIVE_1)
 
 live-2: test-venv
-	$(BIN)/pytest tests/live $(patsubst %,--ignore=%,$(LIVE_0) $(LIVE_1))
+	$(BIN)/pytest tests/live $(call ignoring,$(LIVE_0) $(LIVE_1))
 
 browser: test-venv  ## test the lab in a real browser, if there is one
 	$(BIN)/pytest tests/browser

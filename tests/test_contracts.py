@@ -69,6 +69,7 @@ def is_kept(name: str, graph: grimp.ImportGraph) -> bool:
     return bool(contract.check(copy.deepcopy(graph), verbose=False).kept)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name, importer, imported", BREACHES)
 def test_a_contract_refuses_a_breach(
     graph: grimp.ImportGraph, name: str, importer: str, imported: str

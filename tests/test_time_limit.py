@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 HANGING = """
 import threading, time_machine, pytest
 
@@ -26,6 +28,7 @@ def test_next():
 """
 
 
+@pytest.mark.slow
 def test_a_test_that_hangs_is_named_and_the_run_goes_on(tmp_path: Path) -> None:
     """Even if it has frozen the time, and hangs again as it cleans up and in its teardown."""
     (tmp_path / "test_hanging.py").write_text(HANGING)

@@ -129,6 +129,7 @@ def test_a_failover_is_marked() -> None:
     assert labels[len(usual) :] == ["B is killed", "0.07 s without an acknowledged write"]
 
 
+@pytest.mark.slow
 def test_plots_are_written_in_all_formats(tmp_path: Path) -> None:
     """Those for which there are measurements, and the same each time; a gap has no latencies."""
     slices = histogram_of(1.0), histogram_of(), histogram_of(2.0)

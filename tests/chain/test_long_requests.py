@@ -122,6 +122,7 @@ def test_a_malformed_pipeline_is_not_measured() -> None:
     assert measured(command, MACHINE) is command
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Forward, Accept, Decided])
 def test_it_travels_as_a_plain_request_does(kind: type) -> None:
     """So earlier releases read it. It is never encoded at once, and it arrives measured."""

@@ -134,6 +134,7 @@ STARTED = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line, message, eighths",
     [
@@ -258,6 +259,7 @@ def test_a_push_gains_nothing_from_a_pop_in_the_same_pipeline(version: int) -> N
     assert [*map(is_over_quota, results)] == [False, True, False]
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 def test_workers_record_every_task_while_others_take_all_room() -> None:
     """Producers and a cache write whatever fits, also between a pop and its record."""

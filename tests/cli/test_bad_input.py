@@ -254,6 +254,7 @@ def run_process(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 def test_server_refuses_an_impossible_state_directory(config_path: Path) -> None:
     """A state that cannot be kept stops the start with a sentence that names the directory."""
     result = run_process("server", "A", "--config", config_path, "--data", "/dev/null/state")
@@ -264,6 +265,7 @@ def test_server_refuses_an_impossible_state_directory(config_path: Path) -> None
     assert "Traceback" not in result.stderr
 
 
+@pytest.mark.slow
 def test_server_refuses_an_unwritable_trace(config_path: Path, tmp_path: Path) -> None:
     """A trace that cannot be written stops the start, not the trace alone."""
     trace = "/dev/null/trace"
@@ -288,6 +290,7 @@ def run_in_shell(command: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     ["status", "get", "set v", "shell", "client A v", "cluster", "demo", "server A", "--help"],
@@ -305,6 +308,7 @@ def test_the_exit_code_tells_of_a_closed_output_if_nothing_else_can() -> None:
     assert run_in_shell("multipaxos status >&- 2>&-").returncode == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["status", "status --json", "--help"])
 def test_a_full_output_device_is_reported(config_path: Path, command: str) -> None:
     """A full disk behind the output: a sentence and exit code 1, no traceback."""

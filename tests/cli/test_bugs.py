@@ -50,6 +50,7 @@ def test_a_narrow_screen_breaks_lines_and_loses_nothing(monkeypatch: pytest.Monk
     assert len(lines) > len(BUGS) + 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", ALL)
 def test_the_description_of_a_bug_is_complete(bug: Bug) -> None:
     """It has the mistake, the rule, where it occurs, what breaks, what finds it, and the code."""
@@ -98,6 +99,7 @@ def test_the_same_script_does_no_harm_without_the_bug(name: str) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_a_report_points_to_the_harm_and_keeps_three_servers() -> None:
     """Two servers could break the rule, but never choose two values."""
     report = (
@@ -169,6 +171,7 @@ def test_a_command_that_cannot_find_a_bug_says_so(command: str, tmp_path: Path) 
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_a_bug_of_the_client_port_is_planted_in_a_run_with_a_seed() -> None:
     """Otherwise the run would pass, as if the bug did no harm."""
     words = ["simulate", "--bug", "pop-from-own-state", "--seed", "1", "--seconds", "0.01"]

@@ -274,6 +274,7 @@ def test_a_read_without_an_answer_changed_nothing(register: LoopbackCluster) -> 
     assert result.exit_code == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "arguments, said",
     [

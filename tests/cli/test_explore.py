@@ -28,6 +28,7 @@ def test_the_counts_and_the_verdict_are_printed() -> None:
     assert all(len(line) <= WIDTH_MAX for line in result.stdout.splitlines())
 
 
+@pytest.mark.slow
 def test_a_violation_is_reported_drawn_and_saved(tmp_path: Path) -> None:
     """Which invariant broke, for which link, in how many steps; which quorums conflict; exit 1."""
     path = tmp_path / "disaster.ndjson"
@@ -95,6 +96,7 @@ def test_an_interruption_reports_what_was_covered(monkeypatch: pytest.MonkeyPatc
     assert "Interrupted: no invariant broke so far." in result.stdout
 
 
+@pytest.mark.slow
 def test_the_chain_is_explored_too() -> None:
     """With masters: every order of an election."""
     result = explore("--model", "chain", "--master", "--links", "1", "--writes", "0")
@@ -116,6 +118,7 @@ def test_a_chain_without_bounds_is_explored_in_parts() -> None:
     assert "Complete" not in " ".join(result.stdout.split())
 
 
+@pytest.mark.slow
 def test_a_violation_in_the_chain_model_is_drawn() -> None:
     """Two leases that overlap, from the election on."""
     result = explore("--bug", "lease-from-learning")

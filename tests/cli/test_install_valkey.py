@@ -17,6 +17,7 @@ from multipaxos.valkey.settings import read_settings
 HOSTS = "--valkey V=10.0.0.1,v.example.org --valkey W=10.0.0.2 --forwarder F=10.0.0.7"
 
 
+@pytest.mark.slow
 def test_valkey_gets_a_login_for_its_own_keys_only() -> None:
     """Each host has its certificate. The application's host gets none of Valkey's secrets."""
     run(f"setup main {THREE} {HOSTS}")
@@ -56,6 +57,7 @@ def test_host_has_one_role() -> None:
     assert "has a proxy already" in run("setup main --valkey P=10.0.0.7").output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("codes, order", [({}, "abcABCVWF"), ({"V": 2}, "abcABCVwF")])
 def test_valkeys_restart_one_at_a_time(codes: dict[str, int], order: str) -> None:
     """If one does not come back, the next keeps running."""
@@ -64,6 +66,7 @@ def test_valkeys_restart_one_at_a_time(codes: dict[str, int], order: str) -> Non
     assert play("", lambda _: statuses("ABC", "ABC"), codes)[0] == order
 
 
+@pytest.mark.slow
 def test_only_new_settings_restart_valkey(host: Path) -> None:
     """It shares its host with a server, and takes a new certificate while it runs."""
     run(f"setup main {HOSTS}")
@@ -79,6 +82,7 @@ def test_only_new_settings_restart_valkey(host: Path) -> None:
     assert "stops the valkey" in script(host, folder="main/V")[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words, order", [("V W", "Wv"), ("V", "v"), ("V --force", "V")])
 def test_last_serving_keeper_is_not_stopped(words: str, order: str) -> None:
     """The keeper that is down comes first. While it stays down, the other needs --force."""
@@ -113,6 +117,7 @@ def test_removing_a_keeper_says_how_to_retire_it() -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["V", "F", "P"])
 @pytest.mark.parametrize("first", [["--origin=9c"], []], ids=["known", "installed by 0.8.0"])
 def test_host_stays_with_its_cluster(host: Path, name: str, first: list[str]) -> None:

@@ -146,6 +146,7 @@ def test_recovery_counts_the_members_that_only_a_survivor_hears(
     assert (result.exit_code, said in result.output) == (code, True), result.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("via, is_told", [("10.0.0.1:7001", True), ("10.9.9.9:7001", False)])
 def test_a_set_up_learns_only_of_the_recovery_of_its_own_servers(
     tmp_path: Path, via: str, is_told: bool

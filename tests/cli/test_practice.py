@@ -32,6 +32,7 @@ def test_starting_an_exercise_never_overwrites_a_solution() -> None:
     assert Path("promise.py").read_text() == "mine\n"
 
 
+@pytest.mark.slow
 def test_progress_is_remembered_until_the_solution_changes() -> None:
     """The list says what is right, also on the next day."""
     source = (SOLUTIONS / "quorum.py").read_text()

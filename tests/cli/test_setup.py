@@ -144,6 +144,7 @@ def test_a_renewed_certificate_keeps_its_names() -> None:
     shake_hands("B", "b.example.org")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line", ["members replace B D", "members remove B", "setup main --remove B"]
 )
@@ -224,6 +225,7 @@ def test_a_folder_that_was_moved_away_is_made_again() -> None:
     assert "members add" not in result.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line, said",
     [
@@ -376,6 +378,7 @@ def test_a_removed_server_becomes_a_former_one_on_all_hosts() -> None:
     assert not Path("main/shop").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words, listed, said",
     [

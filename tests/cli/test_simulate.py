@@ -113,6 +113,7 @@ def test_a_session_expiry_bug_is_found_and_reproduced(monkeypatch: pytest.Monkey
     assert simulate(*again).exit_code == 1
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_output_and_another_does_not() -> None:
     """Nothing that is printed depends on the machine or the moment."""
     first, again, other = (simulate("--seed", seed) for seed in ("3", "3", "4"))
@@ -186,6 +187,7 @@ def test_an_undecided_linearizability_check_is_reported() -> None:
 # -- a disaster ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_violation_is_explained_drawn_and_reproducible() -> None:
     """The invariant, the explanation, the smallest run as a diagram, the one command; exit 1."""
     result = simulate(
@@ -207,6 +209,7 @@ def test_a_violation_is_explained_drawn_and_reproducible() -> None:
     assert f"{broken[1]} was broken" in result.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command, shown, left_out",
     [
@@ -366,6 +369,7 @@ def test_the_search_for_a_rare_bug_begins_with_a_seed_that_shows_it(
     assert f"Run 1, with seed {FIRST_SEEDS['any-value']}, failed." in result.stdout
 
 
+@pytest.mark.slow
 def test_a_bug_that_needs_masters_gets_them() -> None:
     """A lease bug shows only with leases, so the option is implied."""
     result = simulate("--bug", "lease-guards-the-log")
@@ -414,6 +418,7 @@ def test_a_bug_that_breaks_nothing_in_a_run_is_reported() -> None:
 # -- a campaign ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_campaign_ends_with_a_table() -> None:
     """Each level, each combination, and the sum of all; then what happened sometimes."""
     result = simulate("--runs", "28", "--seconds", "4", "--seed", "9", "--jobs", "1")
@@ -431,6 +436,7 @@ def test_a_campaign_ends_with_a_table() -> None:
     assert lines[-1] == "No invariant broke in 28 runs."
 
 
+@pytest.mark.slow
 def test_a_campaign_is_reproducible() -> None:
     """The table is the same; only the speed differs."""
 

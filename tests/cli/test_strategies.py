@@ -82,6 +82,7 @@ def test_a_simulation_is_repeated_with_its_strategies(tmp_path: Path) -> None:
     assert run("conform", trace, *options).exit_code == 1
 
 
+@pytest.mark.slow
 def test_a_campaign_leaves_out_nothing_that_is_needed() -> None:
     """Its stacks keep what an added strategy needs."""
     campaign = ("--runs", "24", "--seconds", "1", "--jobs", "1", "--seed", "1")

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from multipaxos.cli.entry import FOR_SERVERS
 
 EMULATOR = Path(__file__).with_name("without_posix.py")
@@ -63,6 +65,7 @@ def without_posix(folder: Path, code: str, *arguments: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 def test_commands_work_or_say_which_systems_they_need(tmp_path: Path) -> None:
     """Every command has a help text or a refusal, and the learners' commands do their work."""
     runs = json.loads(without_posix(tmp_path, RUN_COMMANDS, *EXIT_CODES))
@@ -75,11 +78,13 @@ def test_commands_work_or_say_which_systems_they_need(tmp_path: Path) -> None:
             assert code == EXIT_CODES.get(line, 0), (line, output)
 
 
+@pytest.mark.slow
 def test_every_module_that_is_not_for_servers_can_be_imported(tmp_path: Path) -> None:
     """Commands import much of their code only when they need it."""
     without_posix(tmp_path, IMPORT_PACKAGES, *ONLY_FOR_SERVERS)
 
 
+@pytest.mark.slow
 def test_an_endless_solution_is_stopped(tmp_path: Path) -> None:
     """Windows has neither resource limits nor a timer for processor time."""
     (tmp_path / "quorum.py").write_text("while True: pass\n")

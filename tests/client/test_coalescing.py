@@ -362,6 +362,7 @@ def test_closing_the_value_ends_all_calls(way: str) -> None:
     )
 
 
+@pytest.mark.slow
 @WAYS
 @pytest.mark.parametrize("seed", range(3))
 def test_coalesced_calls_are_linearizable(seed: int, way: str) -> None:

@@ -64,6 +64,7 @@ def test_all_errors_share_one_base_class() -> None:
             assert name in (errors.__doc__ or "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "module", [client, value, base_value, methods, async_value, mapping, calls, servers]
 )

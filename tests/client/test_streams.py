@@ -39,6 +39,7 @@ def test_hundreds_of_watches_need_a_few_connections() -> None:
     run(main, Dictionary())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_each_watch_gets_its_changes_whatever_the_others_do(
     seed: int, monkeypatch: pytest.MonkeyPatch

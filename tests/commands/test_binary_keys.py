@@ -28,6 +28,7 @@ ODD = sorted({*BINARY, MARK, MARK + b"key", text_of(MARK + b"key").encode(), b"z
 THIRD, FOURTH = Dictionary().of_version(3), Dictionary().of_version(4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("version", [3, 4])
 @pytest.mark.uncounted
@@ -79,6 +80,7 @@ def test_the_switch_from_version_3_packs_only_what_it_must() -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_value_that_stayed_escaped_counts_the_work_that_it_takes() -> None:
     """That is many times that of other text, so a short transaction could stall all servers."""
     reads = pack_conditional([], [("STRLEN", "k")] * 31)

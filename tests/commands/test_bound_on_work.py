@@ -62,6 +62,7 @@ def test_every_declared_command_has_a_line() -> None:
     assert {line.split()[0] for line in lines} == COMMANDS.keys() - large.OF_SERVERS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lines, size", [(large.MILLION, 1_000_000), (large.OTHERS, 200_000)], ids=["million", "others"]
 )
@@ -115,6 +116,7 @@ def test_a_write_beyond_the_bound_changes_nothing(
     assert outcomes == [(False, False), (True, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line",
     [

@@ -38,6 +38,7 @@ PASSES_TO_FREE = 3
 """What leaves the state is measured once more. That was paid for when it was added."""
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("name", COMMANDS)
 def test_a_command_pays_for_its_work_as_it_goes(name: str) -> None:
@@ -128,6 +129,7 @@ def padded(*texts: str) -> Command:
     return pack_conditional([], [padding, *(as_command((*one.encode().split(),)) for one in each)])
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
     "texts",
@@ -184,6 +186,7 @@ def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
     assert isinstance(running.run(MACHINE, keys, ("RPOPLPUSH", "a", "b")), str)
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 def test_a_command_stores_as_many_long_elements_as_in_version_6() -> None:
     """That takes a while, but in the background."""

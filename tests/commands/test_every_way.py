@@ -168,6 +168,7 @@ def within_the_quota(store: Store, groups: Iterator[list[Words]]) -> Iterator[li
         yield group
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(4))
 def test_all_ways_give_the_same(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -270,6 +271,7 @@ if left > 0 then redis.call('set', KEYS[2], 'moved', 'px', left) end
 """Gives a key the time to live of another, or its own."""
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 def test_a_slow_script_prolongs_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """Unless it asks for a new time to live, each end after it was an end before it."""
@@ -360,6 +362,7 @@ STATES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("name", SERVED)
 def test_a_command_does_what_is_declared(name: str) -> None:
@@ -392,6 +395,7 @@ def test_a_command_does_what_is_declared(name: str) -> None:
         assert declared.tells_time or not declared.reads or result == later.apply(state, command)[1]
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("name", [name for name, one in SERVED.items() if not one.crosses])
 def test_a_command_does_the_same_in_every_database(name: str) -> None:

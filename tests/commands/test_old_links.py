@@ -18,6 +18,7 @@ from multipaxos.machines.texts.escapes import text_of
 OLD = Path(__file__).with_name("old_links")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", sorted(OLD.glob("*.jsonl")), ids=lambda path: path.stem)
 def test_old_links_replay_as_they_did_in_their_release(path: Path) -> None:
     """Random links, of which the code of that release wrote the outcomes."""

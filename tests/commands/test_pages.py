@@ -177,6 +177,7 @@ class Game:
         assert real.below(score, inclusive=True) == sum(its <= score for its, _ in ranked)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("seed", range(3))
 def test_collections_behave_like_lists_and_dictionaries(seed: int) -> None:
@@ -287,6 +288,7 @@ def test_long_members_keep_branches_small() -> None:
     assert Set(Keyspace(state, 0, TODAY), "set").all() == sorted(members)
 
 
+@pytest.mark.slow
 def test_an_element_has_a_limit() -> None:
     """The limit counts bytes, however they are written."""
     keys, longest = Keyspace(Map(), 0, TODAY), b"\xff" * 16 * 2**20

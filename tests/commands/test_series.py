@@ -34,6 +34,7 @@ def series(random: Random) -> list[Command]:
     return commands
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 def test_a_series_does_what_its_commands_do_one_by_one() -> None:
     """The results, the contents, the expiry and the keys that abort a WATCH are the same."""

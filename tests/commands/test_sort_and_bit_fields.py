@@ -63,6 +63,7 @@ def test_a_field_out_of_range_is_refused(words: str, cause: str) -> None:
     assert cause in result_of(f"BITFIELD b {words}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", ["GET *", "BY * ALPHA"])
 def test_sort_pays_for_what_it_looks_up(options: str) -> None:
     """A short list can lead to one long value again and again."""

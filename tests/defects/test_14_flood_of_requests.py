@@ -30,6 +30,7 @@ def test_a_request_that_comes_during_a_round_does_not_disturb_it() -> None:
     assert "first" in accepts.pop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strategies", [PLAIN, MASTER], ids=["plain", "master"])
 def test_links_are_decided_all_through_a_flood(strategies: tuple[str, ...]) -> None:
     """

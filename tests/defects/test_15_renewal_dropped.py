@@ -3,6 +3,7 @@
 from functools import partial
 from itertools import pairwise
 
+import pytest
 from tests.defects.support import MASTER, WatchedCluster
 
 from multipaxos.composition import compose
@@ -11,6 +12,7 @@ from multipaxos.instruments.simulation.network import NetworkModel
 SLOW = NetworkModel(delay_seconds_min=0.02, delay_seconds_max=0.04)
 
 
+@pytest.mark.slow
 def test_a_busy_master_renews_its_lease() -> None:
     """
     With clients' values always waiting, the lease is renewed in time, over and over.

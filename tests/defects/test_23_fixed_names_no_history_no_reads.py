@@ -32,6 +32,7 @@ from multipaxos.runtime.storage import JsonStorage, SqliteStorage
 NAMES = ("north-1", "Z", "a_b", "7", "db-3", "eu", "us-west", "_", "the-ninth")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", range(1, 10))
 @pytest.mark.parametrize("strategies", [PLAIN, MASTER], ids=["plain", "master"])
 def test_one_to_nine_servers_of_any_names_agree(strategies: tuple[str, ...], size: int) -> None:

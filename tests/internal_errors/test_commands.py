@@ -80,6 +80,7 @@ def valid(name: str) -> tuple[Words, Command]:
 EXAMPLES = {name: valid(name) for name in SERVED}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "way, is_proxied", [(way, False) for way in WAYS] + [(way, True) for way in THROUGH_A_PROXY]
 )
@@ -130,6 +131,7 @@ def _raising(error: type[Exception]) -> Callable[..., Any]:
     return fail
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SERVED)
 def test_a_link_is_applied_although_a_parser_fails(
     name: str, monkeypatch: pytest.MonkeyPatch, internal_errors: list[Exception]

@@ -105,6 +105,7 @@ def test_a_bug_in_an_answer_of_the_port_fails_only_that_question(
     assert client.ask_all(tuple(command.split()), ("PING",)) == [REFUSED, "PONG"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command, place",
     [

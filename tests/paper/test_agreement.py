@@ -88,6 +88,7 @@ def play_schedules(number: int, cluster_class: type[Cluster] = Cluster) -> list[
     return runs
 
 
+@pytest.mark.slow
 def test_no_schedule_breaks_an_invariant() -> None:
     """
     Whatever the network and the power supply do, every invariant holds.

@@ -58,6 +58,7 @@ def test_the_section_names_a_user() -> None:
     assert section.connect.keywords["user"] == "patroni"  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 def test_patronis_validator_checks_the_section(tmp_path: Path) -> None:
     """Installing is enough. It accepts the manual's file, but for this machine's addresses."""
     block = next(block for block in all_blocks() if block.kind == "yaml patroni")

@@ -296,6 +296,7 @@ def test_it_is_always_a_master(cluster: Cluster, front: Front) -> None:
     assert refused == front.ask("MULTIPAXOS HELLO") == front.ask("MULTIPAXOS WATCH 0 0")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("switches", [False, True])
 @pytest.mark.parametrize(
     "changes",

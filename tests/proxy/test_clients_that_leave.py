@@ -46,6 +46,7 @@ def open_writes(front: Front) -> list[str]:
     return [line for line in front.log if line.startswith("open write")]
 
 
+@pytest.mark.slow
 @each_write
 @pytest.mark.parametrize("patience_seconds", [0.1, 1])
 def test_a_write_that_no_server_has_is_dropped(

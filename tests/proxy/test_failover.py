@@ -40,6 +40,7 @@ def test_a_command_takes_effect_once_and_soon(cluster: Cluster, front: Front, fa
     assert front.used == cluster.master
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "commands, replies",
     [
@@ -420,6 +421,7 @@ def test_it_returns_to_that_master_at_once_if_the_follower_is_cut_off(
     assert cluster.reactor.seconds() - began < 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pop", ["BLPOP q 0", "BZPOPMIN z 0"])
 @pytest.mark.parametrize("fault", ["no majority", "answers lost", "client left"])
 def test_a_pop_that_outlasts_the_timeout_takes_nothing(

@@ -23,6 +23,7 @@ def exact(client: Client) -> Client:
     return client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", PATTERNS)
 def test_a_value_may_have_16_mib_of_any_bytes(cluster: Cluster, front: Front, kind: str) -> None:
     """One byte more is refused, and the error names the setting."""
@@ -37,6 +38,7 @@ def test_a_value_may_have_16_mib_of_any_bytes(cluster: Cluster, front: Front, ki
         assert "limits.value_bytes_max" in str(client.ask(*longer))
 
 
+@pytest.mark.slow
 def test_a_script_and_a_collection_take_a_large_value() -> None:
     """What can be written can be read and taken. A member stays smaller: branches repeat it."""
     value, client = PATTERNS["binary"] * 4096, exact(Cluster(uids="A").connect())
@@ -52,6 +54,7 @@ def test_a_script_and_a_collection_take_a_large_value() -> None:
     assert "control characters" in str(client.ask("RPUSH", "q", b"\x1f" * 10 * 2**20))
 
 
+@pytest.mark.slow
 def test_a_set_of_few_long_members_can_be_scanned() -> None:
     """Reading it whole would be too much work for one command."""
     client, cursor, found = exact(Cluster(uids="A").connect()), b"0", []
@@ -64,6 +67,7 @@ def test_a_set_of_few_long_members_can_be_scanned() -> None:
     assert sorted(found) == [*range(200, 216)]
 
 
+@pytest.mark.slow
 def test_a_command_takes_very_many_arguments(cluster: Cluster, front: Front) -> None:
     """A thread measures it, so that the servers' loops need not."""
     client, words = front.connect(), [*map(str, range(MANY))]

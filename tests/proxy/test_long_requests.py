@@ -41,6 +41,7 @@ def only_in_threads(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     assert looks == {"thread"}, "\n".join(looks)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("only_in_threads")
 def test_a_long_transaction_reaches_waiters_and_watches(cluster: Cluster, client: Client) -> None:
     """And subscribers. Each looks for its own keys or commands in it."""
@@ -100,6 +101,7 @@ def test_a_scripts_long_effects_share_their_link_with_no_later_write(cluster: Cl
     assert (kinds[-2:], writer.read()) == ([[LongRequest], [tuple]], [1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("used_mib, takes_another", [(100, True), (1200, False)])
 def test_long_requests_take_turns(cluster: Cluster, used_mib: int, takes_another: bool) -> None:
     """A server queues one of its own clients', and forwarded ones while it has memory to spare."""

@@ -60,6 +60,7 @@ def fill(stage: Stage, *, beyond: int = 0) -> None:
 # -- crowds ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_turn_takes_no_more_requests_in_a_crowd(stage: Stage) -> None:
     """Those beyond the line enter in their order, and another program is not kept waiting."""
 
@@ -87,6 +88,7 @@ def test_a_turn_takes_no_more_requests_in_a_crowd(stage: Stage) -> None:
     assert len(order) < 60 + 3 * WAITERS_MAX
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [AsyncLock, AsyncElection])
 def test_a_long_line_keeps_its_order_across_a_run_of_dead_waiters(
     stage: Stage, kind: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
@@ -162,6 +164,7 @@ def test_what_was_released_leaves_no_key_and_tokens_still_grow(
     assert None in tokens or tokens == sorted(set(tokens))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_dead_holders_and_waiters_leave_no_key(stage: Stage, kind: Callable[..., Any]) -> None:
     """Nobody comes after them."""
@@ -237,6 +240,7 @@ def test_a_queue_is_drained_in_a_store_that_is_beyond_its_quota(stage: Stage) ->
     assert stage.call("KEYS", "*") == ("ballast",)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_hold_passes_to_those_in_line_in_a_store_that_is_beyond_its_quota(
     stage: Stage, kind: Callable[..., Any]

@@ -281,6 +281,7 @@ def test_waiters_only_renew_their_places(stage: Stage) -> None:
     assert len(requests) <= 11 * 6
 
 
+@pytest.mark.slow
 def test_waiters_renew_together_whenever_they_came(stage: Stage) -> None:
     """Their requests can then share links. Each still renews within a quarter of its lease."""
     hold(stage, 100)

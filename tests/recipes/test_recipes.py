@@ -37,6 +37,7 @@ def hoard(stage: Stage, count: int, *, lease_seconds: float = 4, **options: Any)
     return session
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 30, 300])
 def test_a_renewal_is_one_small_request_however_much_is_held(stage: Stage, count: int) -> None:
     """The keys stay while the session lives, and vanish a lease after its program died."""
@@ -312,6 +313,7 @@ def test_waiting_workers_get_new_items_promptly_and_in_order(stage: Stage) -> No
     assert [call.result.text for call in calls] == ["a", "b", "c"]
 
 
+@pytest.mark.slow
 def test_busy_workers_claim_items_side_by_side(stage: Stage) -> None:
     """Ten get through a backlog several times as fast as one, and each item is taken once."""
 

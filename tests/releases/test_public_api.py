@@ -50,6 +50,7 @@ def modules_with_all() -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_the_page_lists_exactly_what_is_public() -> None:
     """A name enters an ``__all__`` only together with the page, so none is promised by accident."""
     declared = {module: set(import_module(module).__all__) for module in modules_with_all()}
@@ -71,6 +72,7 @@ def test_a_released_name_keeps_its_place_and_arguments(module: str, entries: lis
         assert name.partition(".")[0] in PAGE[new_name(module) or module]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", PROGRAMS, ids=lambda path: f"{path.parent.name} {path.stem}")
 def test_a_documented_program_still_runs(
     path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

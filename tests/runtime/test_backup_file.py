@@ -68,6 +68,7 @@ def test_the_header_describes_the_backup() -> None:
     assert header.rules == asdict(OF_SECOND_VERSION.rules)
 
 
+@pytest.mark.slow
 def test_a_file_cut_anywhere_is_refused() -> None:
     """Even if only the final newline is missing."""
     text = backup_of(SMALL)
@@ -79,6 +80,7 @@ def test_a_file_cut_anywhere_is_refused() -> None:
         state_in(text[:-1])
 
 
+@pytest.mark.slow
 def test_a_file_with_any_byte_changed_is_refused() -> None:
     """The checksum covers all lines before it."""
     text = backup_of(SMALL)
@@ -110,6 +112,7 @@ def test_a_compressed_backup_is_read_unless_it_is_truncated(tmp_path: Path) -> N
         list(reader.entries())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", " \t\n"])
 @pytest.mark.parametrize("block_bytes", [601, 2**20])

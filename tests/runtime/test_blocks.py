@@ -88,6 +88,7 @@ def test_deleted_keys_stay_deleted_after_a_reload(tmp_path: Path) -> None:
     assert sorted(state.snapshot.value) == sorted([*(f"k{n}" for n in range(1, 20, 2)), "l"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("period", [1, 2, 1000])
 def test_the_log_grows_with_the_data_and_not_with_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, period: int

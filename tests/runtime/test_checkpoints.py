@@ -216,6 +216,7 @@ steps = st.tuples(
 """What a server does next: whether it resolves what it accepted, and more; what it accepts next."""
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(run=st.lists(steps, max_size=12))
 @pytest.mark.usefixtures("hasty")

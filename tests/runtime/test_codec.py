@@ -200,6 +200,7 @@ def test_every_type_of_message_is_tested() -> None:
     assert set(generators.messages) == tags
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("type_", generators.messages)
 def test_envelopes_survive_the_round_trip(type_: str) -> None:

@@ -27,6 +27,7 @@ reactor.run()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "act",
     [
@@ -43,6 +44,7 @@ def test_what_a_reader_asks_for_does_not_wait_for_the_next_timer(act: str) -> No
     assert subprocess.run(program, check=False, timeout=120).returncode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has this reactor")
 @pytest.mark.parametrize("missing, name", [("()", "LeanReactor"), ("('_gone',)", "EPollReactor")])
 def test_twisteds_own_reactor_runs_if_a_private_name_is_missing(missing: str, name: str) -> None:

@@ -107,6 +107,7 @@ def hosts(tmp_path: Path) -> Hosts:
 # --------------------------------------------------------------------------------------- two chains
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key_changes", [0, 1, 8])
 def test_an_old_majority_stops_before_it_decides_anything(hosts: Hosts, key_changes: int) -> None:
     """Also if the survivor has restarted, no longer lists them, and has another key."""
@@ -292,6 +293,7 @@ def test_a_transaction_at_a_removed_server_reads_nothing(hosts: Hosts) -> None:
     assert "before" not in str(replies)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uid", ["C", "D"])
 def test_an_outsider_shows_in_the_status_and_only_later_as_an_alarm(
     hosts: Hosts, uid: str, monkeypatch: pytest.MonkeyPatch

@@ -99,6 +99,7 @@ class Written:
 # ---------------------------------------------------------------------------------- at every byte
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zeros", [0, 2000], ids=["at the end of the file", "before zeros"])
 def test_a_log_cut_at_any_byte_gives_its_whole_saves_or_is_refused(zeros: int) -> None:
     """A cut checkpoint is damage. A cut save is a torn write, unless the lock file knows better."""
@@ -129,6 +130,7 @@ def test_an_incomplete_last_save_is_ignored() -> None:
             assert loaded(holding(text + bytes(100))) == log.states[-2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flipped", [0x01, 0x10, 0x80])
 def test_a_log_changed_at_any_byte_is_refused(flipped: int) -> None:
     """Even in the last save, and without the lock file: a torn write leaves zeros, not errors."""
@@ -203,6 +205,7 @@ def interrupt(files: SimulatedFileSystem, step: int, error: BaseException) -> No
     files.before_step = before_step
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [PowerCut(), OSError(errno.EIO, "I/O")], ids=["cut", "fails"])
 @pytest.mark.parametrize("restarts_first", [False, True], ids=["power cut", "restart, power cut"])
 def test_a_crash_at_any_step_leaves_the_old_state_or_the_new_one(
@@ -278,6 +281,7 @@ def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 # ------------------------------------------------------------------------------------ checkpoints
 
 
+@pytest.mark.slow
 @settings(max_examples=50)
 @given(run=st.lists(steps, max_size=25))
 def test_any_sequence_of_events_loads_as_it_was_saved(

@@ -62,6 +62,7 @@ def accepted_by(cluster: SimulatedCluster, uid: str) -> bool:
     return any((e.server, e.kind) == (uid, "accepted") for e in cluster.trace.events)
 
 
+@pytest.mark.slow
 def test_the_counters_agree_with_the_trace() -> None:
     """Every message, refusal and event of runs with all faults; each kind of them occurs."""
     metrics = Metrics(Register())
@@ -420,6 +421,7 @@ def test_without_a_metrics_address_no_observer_is_added(tmp_path: Path) -> None:
     assert not server.replica.is_watched
 
 
+@pytest.mark.slow
 def test_a_server_imports_only_what_it_needs() -> None:
     """Neither metrics nor TLS, which Twisted would import; nor does the command line wait."""
     heavy = ("prometheus_client", "twisted.web", "OpenSSL")

@@ -82,6 +82,7 @@ class Witness:
         self.heard = max(self.heard, self._sent.get(id(envelope), (None, 0))[1])
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @STACKS
 def test_a_copy_is_caught_exactly_if_a_live_peer_has_heard_of_a_later_save(

@@ -78,6 +78,7 @@ def next_of(reader: RequestReader) -> list[bytes] | str | None:
     return arguments
 
 
+@pytest.mark.slow
 @given(requests=st.lists(st.tuples(st.booleans(), ARRAYS, LINES), max_size=8), cuts=CUTS)
 def test_requests_are_read_however_they_are_cut(
     requests: list[tuple[bool, list[bytes], list[bytes]]], cuts: list[int]
@@ -190,6 +191,7 @@ def test_an_announced_length_allocates_no_memory(stream: bytes, size: int) -> No
     assert peak < 5 * len(stream) + 1_000_000
 
 
+@pytest.mark.slow
 def test_the_largest_requests_are_read() -> None:
     """Many arguments, one large one, and a typed line up to its limit."""
     many = [b"x"] * ARGUMENTS_MAX

@@ -176,6 +176,7 @@ def test_light_commands_on_long_elements_are_costly(fields: int) -> None:
     assert [one.result for one in told if isinstance(one, Chosen)] == [*[value] * 15, "v"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "version, outcome", [(3, TOO_COSTLY_FOR_OLDER), (4, Chosen(link=2, result=TOO_MANY_TOGETHER))]
 )

@@ -164,6 +164,7 @@ def test_the_last_saved_state_is_loaded(disk: Disk) -> None:
     assert disk.reload() == STATE
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(state=generators.states, later=generators.states)
 def test_every_state_survives_the_round_trip(
@@ -431,6 +432,7 @@ def test_no_error_advises_switching_to_another_directory(
         ), (what, told)
 
 
+@pytest.mark.slow
 def test_a_second_process_is_told_who_holds_the_state(disk: Disk) -> None:
     """Two processes with one state would promise against each other."""
     disk.open().save(Save(state=STATE))

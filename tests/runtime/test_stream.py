@@ -229,6 +229,7 @@ def test_a_newer_catch_up_replaces_one_that_waits() -> None:
     assert server.refused == []
 
 
+@pytest.mark.slow
 def test_the_queue_for_a_peer_that_does_not_read_is_bounded() -> None:
     """The oldest messages are dropped, and the transport holds one small piece."""
     server = Server()

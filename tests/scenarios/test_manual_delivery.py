@@ -99,6 +99,7 @@ def test_a_held_message_that_is_delayed_arrives_when_time_passes() -> None:
     assert kinds(stage, "delivered") == [("delivered", number)]
 
 
+@pytest.mark.slow
 def test_chance_strikes_in_a_script_as_in_a_run_and_ends() -> None:
     """Faults and clients are drawn from the seed; after its time there is peace."""
     script = ("seed 3", "master", "faults cruel 10s", "clients 2 4 10s", "advance 20s")

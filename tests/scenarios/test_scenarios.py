@@ -9,6 +9,7 @@ from multipaxos.instruments.simulation.scenario import read_scenario
 FILES = sorted((Path(__file__).parents[2] / "src/multipaxos/instruments/scenarios").glob("*.txt"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", FILES, ids=[path.stem for path in FILES])
 def test_a_scenario_gives_its_golden_trace(path: Path, request: pytest.FixtureRequest) -> None:
     """The script, played on the real protocol, gives the trace in the file, line by line."""

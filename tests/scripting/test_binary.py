@@ -38,6 +38,7 @@ def asking(cluster: Cluster) -> Callable[..., object]:
     return client.ask
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("version, stored", [(3, ESCAPED), (4, PACKED)])
 def test_bytes_are_one_value_by_whatever_way_they_come(

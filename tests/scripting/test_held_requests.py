@@ -63,6 +63,7 @@ def counts_of(clients: list[Client]) -> list[Any]:
     return sorted(reply[0] if isinstance(reply, list) else reply for reply in last)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("kind", WRITES)
 def test_others_pass_a_crowd_that_exceeds_each_limit(

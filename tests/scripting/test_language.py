@@ -188,6 +188,7 @@ def test_the_cache_drops_the_script_that_was_unused_for_longest() -> None:
     assert [cache.get(name) is not None for name in ("first", "second", "third")] == [1, 0, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 def test_a_stack_overflow_is_the_script_s_even_if_it_comes_in_the_hook(client: Client) -> None:
     """Where the hook is called depends on how many instructions came before."""

@@ -89,6 +89,7 @@ def test_a_script_that_outlasts_each_master_is_refused(monkeypatch: pytest.Monke
     assert cluster.ask("GET k") is None
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("way", ["alone", "on its key", "on its connection", "in a transaction"])

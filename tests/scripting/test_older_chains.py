@@ -10,6 +10,7 @@ from multipaxos.machines.commands import lifetimes
 from multipaxos.runtime.scripting.older_chains import TURN_SECONDS
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("version", [2, 6])
 def test_servers_take_turns_at_a_hot_key(version: int) -> None:

@@ -208,6 +208,7 @@ def test_a_master_gets_a_script_that_it_lacks(cluster: Cluster) -> None:
 # ------------------------------------------------------------------------------ once at each server
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("has_master", [True, False])
 def test_scripts_and_plain_writes_on_a_hot_key_lose_nothing(has_master: bool) -> None:

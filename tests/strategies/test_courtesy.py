@@ -71,6 +71,7 @@ def test_a_plain_peer_gets_full_acceptances(
         assert ("C", Accepted(acceptor="A", proposal_id=B2, value=X)) in sent(outbox)
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("plain", ["C", "BC", "A", "AB"])
 def test_plain_and_fast_servers_work_together(plain: str) -> None:

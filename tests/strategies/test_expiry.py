@@ -178,6 +178,7 @@ WRITES = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("are_long", [False, True])

@@ -178,6 +178,7 @@ class TwinDriver(Driver):
         return outbox
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "plan",
     [

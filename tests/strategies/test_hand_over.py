@@ -37,6 +37,7 @@ def test_the_named_server_is_master_within_a_few_round_trips(seed: int) -> None:
     assert not cluster.servers[master].replica.is_handing_over
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 def test_no_request_waits_for_a_timer() -> None:
     """More requests wait at each server than one message forwards."""

@@ -380,6 +380,7 @@ def test_a_recording_of_a_dead_master_holds_up_no_election(
     assert result_of(write) is True
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 def test_under_load_no_link_renews_the_lease() -> None:
     """So no write waits behind one, and the master stays on the fast path."""

@@ -116,6 +116,7 @@ def test_the_master_sends_its_accept_before_its_save_and_its_vote_after(
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("round_trip", [0.0004, 0.002, 0.04])
 def test_a_write_at_a_follower_takes_one_round_trip(round_trip: float) -> None:

@@ -170,6 +170,7 @@ def test_a_waiter_outlives_a_master_that_dies_while_it_lingers(contest: Contest)
     assert result_of(contest.finish(waiter)) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed, faults", [(1, "none"), (2, "calm"), (3, "rough"), (4, "cruel")])
 def test_random_runs_in_which_every_write_lingers_keep_all_invariants(

@@ -60,6 +60,7 @@ def _seconds_for(seconds: float, updates: Iterable[Update]) -> float:
     return seconds * any(update.command == LONG for update in updates)
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("delay", [1e-4, 0.02], ids=["near", "distant"])
 @pytest.mark.parametrize("asked", [0, -1], ids=["master", "follower"])

@@ -219,6 +219,7 @@ def slowest(calls: list[ClientCall]) -> float:
     return max((call.returned_at or 1e9) - call.called_at for call in calls)
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("round_trip", [0.004, 0.04, 0.2])
 def test_every_write_takes_one_round_trip_and_a_little(round_trip: float) -> None:

@@ -65,6 +65,7 @@ def probed(seed: int, faults: str) -> Counter[str]:
     return seen
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed, faults", [(1, "none"), (2, "calm"), (3, "rough")])
 def test_reads_find_the_newest_chosen_value(seed: int, faults: str) -> None:

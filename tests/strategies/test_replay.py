@@ -420,6 +420,7 @@ def test_one_lost_request_costs_one_question_and_one_answer() -> None:
     assert (helped["Decided"], helped["CatchUp"]) == (1, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(5))
 def test_no_server_stays_behind_on_a_lossy_network(seed: int) -> None:

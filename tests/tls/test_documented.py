@@ -18,6 +18,7 @@ from multipaxos.client.tls import context_of
 from multipaxos.configuration.config import load_config
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl 3")
 def test_the_command_in_the_manual_makes_a_client_s_certificate(tmp_path: Path) -> None:
     """With the files of a set-up, also for the strictest clients."""

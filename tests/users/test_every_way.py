@@ -121,6 +121,7 @@ def state_of(site: Site) -> object:
 # -------------------------------------------------------------------------------------------- tests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DECLARED)
 def test_without_the_right_nothing_changes_and_nothing_shows(site: Site, name: str) -> None:
     """The reply is NOPERM, and names the key or the prefix that the user lacks."""
@@ -138,6 +139,7 @@ def test_without_the_right_nothing_changes_and_nothing_shows(site: Site, name: s
             assert state_of(site) == before, (way, words)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in DECLARED if not COMMANDS[name].publishes])
 def test_the_right_to_all_keys_ends_at_the_users_databases(site: Site, name: str) -> None:
     """Even if the connection is in another: as it begins, or as the user before has left it."""
@@ -154,6 +156,7 @@ def test_the_right_to_all_keys_ends_at_the_users_databases(site: Site, name: str
             assert state_of(site) == before, (way, words)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", DECLARED)
 def test_with_the_right_the_same_requests_pass(playground: Site, name: str) -> None:
     """So the refusals above come from the rights, and not from the form of the requests."""
@@ -166,6 +169,7 @@ def test_with_the_right_the_same_requests_pass(playground: Site, name: str) -> N
         assert "NOPERM" not in repr(send(client, own)), (way, own)
 
 
+@pytest.mark.slow
 def test_what_is_allowed_does_not_depend_on_other_keys() -> None:
     """A command reaches no key beyond what its declaration says, which the check relies on."""
     rights, rng = Rights("ann", read=("a", "q"), write=("a", "q")), Random(0)

@@ -108,6 +108,7 @@ def test_an_old_file_that_is_put_back_is_ignored_and_shown(tmp_path: Path, old: 
     assert hosts.admitting("leaver") == "ABC"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stale", "ABC")
 @pytest.mark.parametrize("old", [OLD, by_hand("leaver")], ids=["stamped", "unstamped"])
 def test_a_new_chain_takes_the_newest_file(tmp_path: Path, old: str, stale: str) -> None:
@@ -177,6 +178,7 @@ def test_servers_of_a_user_s_own_machine_share_their_users_too(tmp_path: Path) -
     assert Hosts(tmp_path, {"AB": OLD, "C": NEW}, options=options).admitting("leaver") == ""
 
 
+@pytest.mark.slow
 def test_a_long_file_reaches_a_server_without_state(tmp_path: Path) -> None:
     """It fits in no datagram."""
     many = {"admin": ADMIN, "many": User(read=tuple(f"{n:0100}" for n in range(2000)))}
@@ -208,6 +210,7 @@ def test_no_client_and_no_trace_gets_a_hash_and_no_client_sets_users(tmp_path: P
     assert hashed("pw").rpartition("$")[2] not in history + status + backup + traces
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_any_order_of_files_and_faults_ends_with_the_newest_everywhere(
     tmp_path: Path, seed: int
@@ -237,6 +240,7 @@ def test_any_order_of_files_and_faults_ends_with_the_newest_everywhere(
     assert used == {max(shared, *given.values())}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stamp", ["", NEW.partition("\n")[0] + "\n"])
 @pytest.mark.parametrize("granted_at", ["A", "ABC"])
 @pytest.mark.parametrize("is_stopped", [False, True])

@@ -108,6 +108,7 @@ def test_a_revoked_user_waits_no_longer(site: Site) -> None:
     assert waiter.transport.closed == subscriber.transport.closed == "after writing"
 
 
+@pytest.mark.slow
 def test_a_user_cannot_use_up_the_patterns_of_others(site: Site) -> None:
     """The limit counts all connections of one user, and frees what they give up."""
     first, second = site.log_in("ann"), site.log_in("ann")

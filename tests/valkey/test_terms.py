@@ -227,12 +227,14 @@ def _violations(requests: list[tuple[int, list[dict[str, str]]]]) -> list[str]:
     return [f"{number} after {least}" for least, number in shown if number < least]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 def test_random_runs_lose_nothing(seed: int) -> None:
     """No reply shows less than an earlier one, and a new host has all that was shown."""
     assert violations_in_random_run(seed) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plant", BUGS.values(), ids=BUGS)
 def test_random_runs_find_a_planted_bug(
     plant: Callable[..., None], monkeypatch: pytest.MonkeyPatch

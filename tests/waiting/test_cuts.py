@@ -131,6 +131,7 @@ def assert_healthy(cluster: Cluster, observed: list[Observed], healthy: set[str]
             assert all(reply.startswith("-CLUSTERDOWN") for reply in replies)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "has_master, cut",
     [(master, cut) for master in (True, False) for cut in cuts(has_master=master)],

@@ -165,6 +165,7 @@ def test_nothing_blocks_in_a_transaction_or_a_script(cluster: Cluster) -> None:
 # ------------------------------------------------------------------------------------------- costs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uids, pops", [("B", 1), ("ABC", 3)])
 def test_a_push_costs_one_pop_for_each_server_with_waiters(
     cluster: Cluster, uids: str, pops: int
@@ -223,6 +224,7 @@ def test_the_timeout_gives_a_null_array(cluster: Cluster, version: str, nil: byt
     assert client.transport.take() == nil
 
 
+@pytest.mark.slow
 def test_waiters_and_subscribers_are_not_idle(tmp_path: Path) -> None:
     """It may wait for longer than any other request. That costs no link without a master either."""
     with Cluster(tmp_path, has_master=False) as cluster:
@@ -532,6 +534,7 @@ def check_under_faults(cluster: Cluster, rng: Random, steps: int) -> None:
     assert sorted(map(int, taken + cluster.ask("LRANGE q 0 -1"))) == [*range(steps)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: int) -> None:
     """Callers leave at any moment, and servers are cut off, hear nothing, or skip links."""

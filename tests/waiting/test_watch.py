@@ -95,6 +95,7 @@ def transaction(key: str, value: str, *, has_script: bool) -> list[tuple[str, ..
     return [("MULTI",), write, ("EXEC",)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_script", [False, True])
 @pytest.mark.parametrize(
     "writes",
@@ -129,6 +130,7 @@ def test_the_proposer_notices_what_the_asked_server_has_not_learned(
     assert (mine.replies[-1], cluster.ask("GET balance")) == (None, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "before, between, is_aborted",
     [
@@ -190,6 +192,7 @@ def race(cluster: Cluster, keys: list[str], scripts: list[bool], gap: float) -> 
     return [one.replies[-1] for one in clients]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gap", [0, 0.003])
 @pytest.mark.parametrize("scripts", ["-------", "sssssss", "s-s-s-s", "-s-s-s-"])
 def test_of_transactions_that_race_for_a_key_exactly_one_wins(
@@ -364,6 +367,7 @@ def test_before_the_upgrade_is_finished_the_asked_server_catches_up_and_checks(
     assert cluster.servers["A"].replica.machine.version == version
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ["master", "follower", "proxy"])
 @pytest.mark.parametrize("keys", [("",), ("a", "")])
 @pytest.mark.parametrize("write", [("GET", ""), ("SET", "", "new"), ("PEXPIRE", "", "1")])
