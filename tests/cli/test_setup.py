@@ -438,3 +438,13 @@ def test_comments_in_the_list_of_proxies_stay() -> None:
 
     assert "# The shop\n[q]" in path.read_text()
     assert ("[p]" in path.read_text(), "[r]" in path.read_text()) == (False, True)
+
+
+def test_a_change_opens_no_file_to_more_readers() -> None:
+    """The operator may have closed it on purpose."""
+    run(f"setup main {THREE}")
+    Path("main/cluster.toml").chmod(0o640)
+
+    run("setup main D=10.0.0.4")
+
+    assert stat.S_IMODE(Path("main/cluster.toml").stat().st_mode) == 0o640

@@ -43,3 +43,13 @@ def test_a_comment_stays_above_its_table() -> None:
 
     for keys, value in (("A", None), ("Ay", 2), ("C", {"x": 3})):
         assert "\n# Ours\n[tls]\n" in edited(text, ("servers", *keys), value)
+
+
+@pytest.mark.parametrize("items", [["x", "y", "z"], ["a", "x"], ["x"], ["z", "x", "y"]])
+def test_comments_within_an_array_stay(items: list[str]) -> None:
+    """So does the comment beside an item that stays."""
+    text = "read = [\n  # first\n  'x', # beside\n  # second\n  'y'\n]\n"
+
+    changed = edited(text, ("read",), items)
+
+    assert all(f"# {word}" in changed for word in ("first", "beside", "second"))

@@ -44,7 +44,7 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         "Watched keys per connection: <front_end.commands.transactions.WATCHED_KEYS_MAX>.",
         (
-            "What a transaction builds beyond its own size: "
+            "Memory for a transaction's results and new data, beyond its own size: "
             "<machines.execution.running.BUILT_BYTES_MAX> "
             "bytes. What one command of a write holds: <machines.keyspace.work.HELD_BYTES_MAX> "
             "bytes. A write's [work](quota.md#costly-commands) is limited too."
@@ -150,7 +150,10 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
     ],
     "Scripts": [
-        "Requests that wait for a slow script and let others pass: <chain.request_queue.HELD_MAX>.",
+        (
+            "Requests that can wait for a slow script without blocking other keys: "
+            "<chain.request_queue.HELD_MAX>."
+        ),
         "A script's source: as much as a value.",
         ("The keys of its call: <front_end.commands.script_commands.SCRIPT_KEYS_MAX>."),
         (

@@ -127,9 +127,9 @@ def lock(
     host is frozen or they belong to another user. Without --leave-running, so does what COMMAND
     leaves in the background. A message names what was ended.
 
-    The exit code is that of COMMAND. Exit code 3: somebody else has the lock or the period; only a
-    terminal gets a message, unless the period is skipped or its holder has vanished. Exit code 1,
-    with a message: no server answered, or the lock was lost.
+    The exit code is that of COMMAND. Exit code 3: somebody else has the lock or the period; under
+    cron that is silent, unless the job may have missed this period. Exit code 1, with a message: no
+    server answered, or the lock was lost.
     """
     if no_wait and wait:
         raise BadInputError("--no-wait and --wait exclude each other: use one of them.")

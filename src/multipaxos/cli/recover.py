@@ -45,8 +45,8 @@ PAUSE_SECONDS = 0.5
 @click.option(
     "--force",
     is_flag=True,
-    help="Go on although missing members seem to run, the survivor was removed, or its chain was "
-    "given up.",
+    help="Go on although missing members seem to run, the survivor was removed, or its cluster "
+    "was replaced by a restore or recovery.",
 )
 @client_options
 def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
@@ -86,7 +86,8 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
     said = f"{best} continues alone, as chain {chain}"
     other = next((uid for uid in targets.servers if uid != best), "SERVER")
     advice = (
-        "If there is a cluster key, change it with keygen's --next and --force. "
+        "If there is a cluster key, change it with keygen's --next, which needs --force while the "
+        "configuration lists lost servers. "
         f"Start other servers without state, and add each, as in 'multipaxos members add {other}'."
     )
     line = completed(f"done: {said}. {missing}. {advice}")

@@ -102,7 +102,7 @@ def server(
 
     Prints the messages it sends and receives, except routine ones, and each value that it finds to
     be chosen. It prints "ready" when it listens. Exit code 2: it could not start. Exit code 1: it
-    had to stop. Only systemd gets exit code 5 if it must not start the server again as it is.
+    had to stop. Under systemd, exit code 5 means that a restart will not help.
 
     The table [options] of the configuration can replace the options that a service needs.
     """

@@ -9,7 +9,7 @@ from typing import Any
 import tomlkit
 from tomlkit.container import Container
 from tomlkit.exceptions import TOMLKitError
-from tomlkit.items import InlineTable, Table
+from tomlkit.items import Array, InlineTable, Table
 
 from multipaxos.cli.entry import BadInputError
 from multipaxos.configuration.users import User, parse_users, table_of
@@ -67,10 +67,25 @@ def _with(text: str, keys: Sequence[str], value: object) -> str:
     document = tomlkit.parse(text)
     table = _table_at(document, keys[:-1])
     comments = _pop_last_comments(table) if isinstance(table, Table) else ""
-    table[keys[-1]] = value
+    if isinstance(value, list) and isinstance(array := table.get(keys[-1]), Array):
+        _change_items(array, value)
+    else:
+        table[keys[-1]] = value
     if comments:
         table.add(tomlkit.ws(comments))
     return document.as_string()
+
+
+def _change_items(array: Array, items: list[Any]) -> None:
+    """Give *array* these *items*. A new array would lack the comments between them."""
+    for place, item in enumerate(items):
+        if item in array[place:]:
+            while array[place] != item:
+                del array[place]
+        else:
+            array.insert(place, item)
+    while len(array) > len(items):
+        del array[len(items)]
 
 
 def _without(text: str, keys: Sequence[str]) -> str:

@@ -94,7 +94,7 @@ def _name(text: str, what: str) -> str:
     is_flag=True,
     help="If no keeper can apply the log: skip the writes that fail, list them, and exit.",
 )
-@click.option("--check", is_flag=True, help="Check that a keeper could start here, and exit.")
+@click.option("--check", is_flag=True, help="Check Valkey and its settings, but not the port.")
 @click.option(
     "--lease-reads",
     is_flag=True,
@@ -155,6 +155,8 @@ def valkey(
     Run this on one or more hosts. Each starts valkey-server, or else redis-server, from the PATH.
     One becomes the primary, and the others pass their clients on to it and stand by. SIGTERM or
     Ctrl+C hands over first.
+
+    If --export has to skip writes, it lists them, writes the file, and exits with code 1.
     """
     from multipaxos.cli import valkey_files
     from multipaxos.valkey.process import KeeperOptions, PrintedLog

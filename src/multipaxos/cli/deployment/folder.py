@@ -387,7 +387,10 @@ def _write(path: Path, contents: bytes, undo: ExitStack, *, is_new: bool) -> boo
     before = read_file(path) if path.exists() else None
     if before == contents:
         return False
+    mode = plan.mode_of(path.name)
     with writing(path, BadInputError):
+        if before is not None:
+            mode &= path.stat().st_mode | 0o700  # The operator may have shut others out.
         for parent in reversed(path.parents):
             if not parent.exists():
                 parent.mkdir(0o700)
@@ -395,5 +398,5 @@ def _write(path: Path, contents: bytes, undo: ExitStack, *, is_new: bool) -> boo
         with whole_file(path.resolve(), may_replace=True, failure=BadInputError) as file:
             file.write(contents)
         undo.callback(lambda: path.unlink() if before is None else path.write_bytes(before))
-        path.chmod(plan.mode_of(path.name))
+        path.chmod(mode)
     return True
