@@ -1,11 +1,11 @@
 """What the chain holds, from a client's request to what a server must remember across a crash."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from itertools import repeat
 from operator import attrgetter, itemgetter
-from typing import NamedTuple, Self, TypeAlias
+from typing import Any, NamedTuple, Self, TypeAlias
 
 from typing_extensions import override
 
@@ -262,11 +262,9 @@ class Snapshot:
     )
     """The keys whose expiry the newest updates may have changed; None for any."""
 
-    def replaced(self, **fields: object) -> Self:
-        """Do what ``dataclasses.replace`` does, in a fraction of the time: each link needs it."""
-        snapshot = object.__new__(type(self))
-        snapshot.__dict__.update(self.__dict__, **fields)
-        return snapshot
+    def replaced(self, **fields: Any) -> Self:
+        """Return a copy with these *fields* changed."""
+        return replace(self, **fields)
 
     def tally(self) -> SizedState:
         """Return the size of *value*, and more. Only the first call for a state may take long."""

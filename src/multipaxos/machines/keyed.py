@@ -11,6 +11,7 @@ command's database. See :mod:`multipaxos.machines.keyspace.additions`.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from copy import copy
 from itertools import groupby, repeat
 from operator import itemgetter
 from typing import ClassVar, Self
@@ -351,8 +352,8 @@ class KeyedMachine(StateMachine):
     @override
     def at(self, time: int) -> Self:
         """Return a copy of the machine that applies commands at *time*."""
-        there = object.__new__(type(self))
-        there.__dict__ = {**self.__dict__, "time": time}
+        there = copy(self)
+        there.time = time
         return there
 
     def keyspace_of(self, state: State, sized: SizedState | None = None) -> Keyspace:

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable, Sequence
+from copy import copy
 from functools import partial
 from itertools import chain
 from operator import itemgetter
@@ -104,8 +105,8 @@ class Pipelined(StateMachine):
         """Return a wrapped machine that applies commands at *time*."""
         if not self.keeps_time:
             return self
-        there = object.__new__(type(self))
-        there.__dict__ = {**self.__dict__, "machine": self.machine.at(time)}
+        there = copy(self)
+        there.machine = self.machine.at(time)
         return there
 
     @override
