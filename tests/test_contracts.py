@@ -32,6 +32,7 @@ BREACHES = [
     ("runtime-layers", "multipaxos.runtime.node.status", "multipaxos.runtime.serving.info"),
     ("front-end-layers", "multipaxos.front_end.back_end", "multipaxos.front_end.port.output"),
     ("layers", "multipaxos.front_end.port.dispatch", "multipaxos.runtime.node.node"),
+    ("deployment-layers", "multipaxos.cli.deployment.plan", "multipaxos.cli.deployment.folder"),
     ("opaque-requests", "multipaxos.speed.hooks", "multipaxos.machines.pipelines"),
     ("valkey-is-a-client", "multipaxos.valkey.primary", "multipaxos.machines.pipelines"),
     ("machine-layers", "multipaxos.machines.keyspace.work", "multipaxos.machines.commands.sets"),
