@@ -417,7 +417,7 @@ def last_release(you: Operator) -> None:
 @step
 def upgrade(you: Operator) -> None:
     """Upgrade under a hold, with a power cut: first the servers, and then the old proxy."""
-    you.type("make wheels", UPGRADE[0])
+    you.type("make wheels", UPGRADE[0], *DOWNLOAD)
     _install_until_pip_works(you, "C", you.hosts["C"].root / "opt/multipaxos")
     you.cut("C")
     you.type("kill -- -$(cat ~/installing) || :")
