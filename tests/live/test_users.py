@@ -212,6 +212,7 @@ def test_what_a_removed_user_follows_ends(
     """A watch raises, a view says so even if nobody reads it, and the list of locks exits."""
     rest = {name: USERS[name] for name in ("ann", "admin")}
     words = ["locks", "bob/", "--follow", "--via", f"redis://bob:pw@{cluster.addresses}"]
+    words += ["--timeout", str(WAIT_SECONDS_MAX)]
 
     with (
         log_in(cluster, "bob") as store,
@@ -222,14 +223,14 @@ def test_what_a_removed_user_follows_ends(
     ):
         ending.callback(locks.kill)
         assert locks.stdout is not None
-        locks.stdout.readline()
+        assert locks.stdout.readline()
         with changed(cluster, rest):
             with pytest.raises(AuthenticationError):
                 next(iter(changes))
             assert wait_until(lambda: "no longer follows" in caplog.text, seconds=WAIT_SECONDS_MAX)
             _, said = locks.communicate(timeout=WAIT_SECONDS_MAX)
 
-    assert (locks.returncode, b"refuses the password" in said) == (1, True)
+    assert (locks.returncode, b"refuses the password" in said) == (1, True), said
 
 
 def test_an_atomic_call_without_the_right_fails_alone(cluster: LiveCluster) -> None:
