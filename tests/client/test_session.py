@@ -487,6 +487,16 @@ def test_missing_or_wrong_password_is_an_error_at_once(password: str | None, rea
     assert scene.cluster.servers[B].asked == []
 
 
+def test_a_password_that_is_revoked_after_the_login_is_not_called_missing() -> None:
+    """The server still answers the requests that it has received, with NOAUTH."""
+    scene = Scene(password="secret")
+    scene.cluster.servers[A].password = "secret"
+    scene.cluster.servers[A].greeting = b"-NOAUTH Authentication required.\r\n"
+
+    with pytest.raises(AuthenticationError, match="refuses the password"):
+        scene.execute("SET", "x")
+
+
 def test_a_wrong_password_after_a_sent_attempt_gives_unknown() -> None:
     """What was sent may be chosen, whatever the next server says of the password."""
     scene = Scene()

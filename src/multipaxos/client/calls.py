@@ -9,6 +9,7 @@ from typing import Any, AnyStr, TypeAlias
 
 from multipaxos.chain.links import Chosen, Outcome, Refused
 from multipaxos.client.errors import (
+    REVOKED,
     AuthenticationError,
     CommandError,
     OutcomeError,
@@ -238,5 +239,5 @@ def error_of(refusal: Refused) -> OutcomeError | AuthenticationError:
         case "ERR", _, why:
             return CommandError(why)
         case "NOAUTH", _, _:
-            return AuthenticationError("the server requires a password")
+            return AuthenticationError(REVOKED)
     return RefusedError(refusal.reason, code=refusal.code)

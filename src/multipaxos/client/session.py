@@ -15,6 +15,7 @@ import hiredis
 
 from multipaxos.chain.links import Chosen, Code, Outcome, RequestID, Unknown
 from multipaxos.client.errors import (
+    REVOKED,
     AuthenticationError,
     ClientError,
     NoReplyError,
@@ -424,7 +425,8 @@ class ClientSession:
                 f"{identity.cluster}"
             )
         if kind == "NOAUTH":
-            raise AuthenticationError("the server requires a password")
+            is_missing = self.password is None
+            raise AuthenticationError("the server requires a password" if is_missing else REVOKED)
         _check_admission(reply)
         raise ProtocolError(f"the server answered: {reply}")
 
