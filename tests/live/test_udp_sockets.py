@@ -201,8 +201,11 @@ def test_a_long_message_to_a_server_that_is_down_is_lost_and_a_later_one_is_not(
     assert either_pair.received["B"][0] == catch_up(MEBIBYTE)
 
 
-def test_the_queue_for_a_peer_that_does_not_read_is_bounded(either_pair: Pair) -> None:
+def test_the_queue_for_a_peer_that_does_not_read_is_bounded(
+    either_pair: Pair, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """What does not leave is dropped, and the server goes on: B is a socket that is never read."""
+    monkeypatch.setattr("multipaxos.runtime.peers.stream_sender.STALL_SECONDS_MAX", 3600)
     either_pair.servers["B"].close()
     for _ in range(3):
         either_pair.reactor.iterate(0)
