@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
@@ -26,6 +27,7 @@ from multipaxos import (
     Value,
     connect,
 )
+from multipaxos.chain.links import Refused
 from multipaxos.client.atomic import requests
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.recipes import Counter
@@ -52,6 +54,13 @@ class Secret(pydantic.BaseModel):
     """A model that hides its value in JSON."""
 
     word: pydantic.SecretStr
+
+
+@pydantic.dataclasses.dataclass
+class Account:
+    """A dataclass whose constraint only pydantic knows."""
+
+    balance: int = pydantic.Field(ge=0, alias="Balance")
 
 
 class Sparse(msgspec.Struct, omit_defaults=True):
@@ -100,6 +109,7 @@ def adder(store: Any) -> Callable[..., Any]:
         (Model, Model(who="Ada", Price=Decimal("1.10"))),
         (dict[int, list[Model]], {1: [Model(who="Ada")]}),
         (Secret | Model, Model(who="Ada")),
+        (list[Account], [Account(Balance=1)]),
         (bytes, bytes(range(256))),
         (tuple[int, set[str]], (2**70, {"a"})),
         (int | None, None),
@@ -449,3 +459,48 @@ def test_a_change_that_json_hides_gets_a_warning(store: Value) -> None:
 
     with pytest.warns(UserWarning, match="'secrets/a' is lost"):
         store.atomic(lambda: setattr(secrets["a"], "word", pydantic.SecretStr("new")))()
+
+
+@pytest.mark.parametrize("odd", [Path("a"), {(1, 2): 3}, Secret(word="x"), object(), print])
+def test_an_argument_is_copied_whatever_else_it_holds(store: Value, odd: object) -> None:
+    """Otherwise each run would change it again. What is not data stays the same object."""
+    fees, connection = ReplicatedDict(store, "", type=int), object()
+    fees.update(shipping=5, handling=1)
+
+    @store.atomic
+    def charge(order: dict[str, Any], same: object) -> int:
+        assert (order["via"], order["odd"]) == (connection, odd)
+        assert same is order
+        order["price"] += fees["shipping"]
+        order["price"] += fees["handling"]
+        return order["price"]
+
+    for via in (connection, None):
+        order = {"price": 100, "odd": odd, "via": (connection := via)}
+        assert (charge(order, order), order["price"]) == (106, 100)
+
+
+def test_pydantic_checks_its_own_constraints(store: Value) -> None:
+    """That holds outside a model too."""
+    accounts = ReplicatedDict(store, "accounts/", type=Account)
+    counts = ReplicatedDict(store, "counts/", type=list[pydantic.NonNegativeInt])
+    accounts["a"] = Account(Balance=1)
+
+    with pytest.raises(ValueError, match=r"(?s)'accounts/a'.*Balance"):
+        store.atomic(lambda: setattr(accounts["a"], "balance", -9))()
+    with pytest.raises(ValueError, match="'counts/a' does not fit"):
+        counts["a"] = [-1]
+
+    assert store.get_prefix("") == {"accounts/a": '{"Balance":1}'}
+
+
+def test_a_loser_learns_why_it_got_no_turn(store: Value, cluster: SocketCluster) -> None:
+    """Its user may only read the key that others keep writing."""
+    ticks, wins, execute = iter(range(10**6)), iter(range(10**6)), store.execute
+    store._runner._now = lambda: next(ticks)  # noqa: SLF001 - its clock
+    store.execute = lambda *words, **options: (
+        Refused(reason="NOPERM no") if "SADD" in words else execute(*words, **options)
+    )
+
+    with pytest.raises(RefusedError, match=r"others keep writing.*make them wait.*NOPERM"):
+        adder(store)("n", lambda: cluster.someone_does("SET", "n", str(next(wins))))

@@ -5,8 +5,11 @@ import sys
 import warnings
 from collections import UserDict, UserList, deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import is_dataclass
+from functools import partial
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 from typing_extensions import override
@@ -72,13 +75,20 @@ class TypedCodec(Codec):
         """Raise TypeError if msgspec refuses the type *kind*."""
         self.type = kind
         self._load: Callable[[str], Any]
+        self._dump: Callable[[Any], bytes] = _encode
+        pydantic = sys.modules.get("pydantic")
+        if pydantic and _has_pydantic_rules(kind):
+            adapter = pydantic.TypeAdapter(kind)
+            self._load = adapter.validate_json
+            self._dump = partial(adapter.dump_json, by_alias=True, round_trip=True, warnings=False)
+            return
         try:
             self._load = msgspec.json.Decoder(kind, dec_hook=_model_from_plain).decode
         except TypeError as error:
-            if "custom type" not in str(error) or "pydantic" not in sys.modules:
+            if not (pydantic and "custom type" in str(error)):
                 raise
             # Only pydantic can tell the models of a union apart.
-            self._load = sys.modules["pydantic"].TypeAdapter(kind).validate_json
+            self._load = pydantic.TypeAdapter(kind).validate_json
 
     @override
     def decode(self, key: str, text: str) -> Any:
@@ -89,7 +99,7 @@ class TypedCodec(Codec):
 
     @override
     def dump(self, value: Any) -> str:
-        return _encode(value).decode()
+        return self._dump(value).decode()
 
     @override
     def encode(self, key: str, value: Any) -> str:
@@ -125,7 +135,7 @@ class TypedCodec(Codec):
             original, parent[name] = parent[name], _JUNK
             probed = self._rewritten(json.dumps(stored))
             parent[name] = original
-            if probed is not None and self.dump(_JUNK) not in probed:
+            if probed is not None and _encode(_JUNK).decode() not in probed:
                 raise ValueError(
                     f"writing the value of {key!r} would drop `{path}`, which {self._name} lacks "
                     "here: deploy the code that has this field. To drop it on purpose, delete the "
@@ -160,26 +170,31 @@ def _dropped(stored: Any, kept: Any, path: str) -> Iterator[tuple[str, Any, str 
                 yield f"{path}[{index}]", stored, index
 
 
-def is_data(value: object) -> bool:
-    """Tell whether *value* is data, unlike a connection. Raises TypeError if it has an iterator."""
-    others: list[object] = []
+def foreign_parts(value: object) -> list[object]:
+    """Return the parts of *value* that are not data, such as connections."""
+    found: list[object] = []
 
     def plain(part: Any) -> object:
-        if isinstance(part, deque | UserList | UserDict | SimpleNamespace):
-            return [*part] if isinstance(part, deque) else vars(part)
-        if _is_model(type(part)):
-            others.extend(one for one in vars(part).values() if isinstance(one, Iterator))
-            return None if others else _model_to_json(part)
-        others.append(part)
+        if isinstance(part, deque):
+            return [*part]
+        if isinstance(part, UserList | UserDict | SimpleNamespace) or _is_model(type(part)):
+            return vars(part)
+        found.append(part)
         return None
 
-    try:
-        msgspec.json.encode(value, enc_hook=plain)
-    except (TypeError, ValueError, RecursionError, msgspec.EncodeError):
-        others.append(value)
-    if any(isinstance(part, Iterator) for part in others):
-        raise TypeError("an atomic function runs several times: pass it a list, not an iterator")
-    return not others
+    # A value that contains itself has no end, but what has been found by then is right.
+    with suppress(TypeError, ValueError, RecursionError):
+        msgspec.to_builtins(value, enc_hook=plain, builtin_types=(bytes, bytearray))
+    return found
+
+
+def _has_pydantic_rules(kind: Any) -> bool:
+    """Tell whether *kind* has one of pydantic's dataclasses or constraints, which msgspec skips."""
+    if is_dataclass(kind) and hasattr(kind, "__pydantic_validator__"):
+        return True
+    modules = (type(one).__module__ for one in getattr(kind, "__metadata__", ()))
+    is_constrained = any(name.startswith(("pydantic", "annotated_types")) for name in modules)
+    return is_constrained or any(map(_has_pydantic_rules, get_args(kind)))
 
 
 def _is_model(kind: type) -> bool:

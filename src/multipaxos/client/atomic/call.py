@@ -1,7 +1,8 @@
 """One call of an atomic function, through all its runs."""
 
 import pickle
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from contextvars import Context, copy_context
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -10,7 +11,7 @@ from types import CoroutineType, GeneratorType
 from typing import Any
 
 from multipaxos.client.atomic.run import CURRENT, Run, Texts
-from multipaxos.client.codecs import is_data
+from multipaxos.client.codecs import foreign_parts
 from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOutcomeError
 
 NOT_PLAIN = "an atomic function must be a plain def, without async, await or yield"
@@ -23,25 +24,23 @@ LOSSES_TO_CLAIM_ALL = 6
 """After this many lost races, it claims all keys that it reads."""
 
 
-def copier_of(arguments: tuple[Any, ...]) -> Callable[[], list[Any]]:
-    """Return a function that copies the data among *arguments*, so that a run may change it."""
-    data = {
-        place: argument
-        for place, argument in enumerate(arguments)
-        if not isinstance(argument, (str, int, bytes)) and is_data(argument)
-    }
-    try:
-        copy = partial(pickle.loads, pickle.dumps(data))
-    except (pickle.PicklingError, AttributeError, TypeError):
-        return lambda: [_copy_of(one) if at in data else one for at, one in enumerate(arguments)]
-    return lambda: [*map(copy().get, range(len(arguments)), arguments)]
+def copier_of(arguments: list[Any]) -> Callable[[], list[Any]]:
+    """Return a function that copies the data in *arguments*, so that a run may change it."""
+    shared = {id(part): part for part in foreign_parts(arguments)}
+    if any(isinstance(part, Iterator) for part in shared.values()):
+        raise TypeError("an atomic function runs several times: pass it a list, not an iterator")
+    if not shared:
+        with suppress(pickle.PicklingError, AttributeError, TypeError):
+            return partial(pickle.loads, pickle.dumps(arguments))  # Much quicker than deepcopy.
+    return partial(_copy_of, arguments, shared)
 
 
-def _copy_of(argument: object) -> object:
+def _copy_of(value: Any, shared: dict[int, object]) -> Any:
     try:
-        return deepcopy(argument)
+        return deepcopy(value, dict(shared))
     except TypeError:
-        return argument  # Besides its fields, it holds something like a store.
+        # Besides its fields, an object holds something like a store.
+        return [_copy_of(part, shared) for part in value] if type(value) is list else value
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -73,6 +72,8 @@ class Call:
     """How long its last attempt has taken."""
     silence: str = "its keys could not be read in time"
     """Why its read has no answer; empty once it has one."""
+    claim_refusal: str = ""
+    """Why it could not claim its keys, if it has tried."""
     is_committing: bool = False
     is_done: bool = False
 
@@ -144,6 +145,8 @@ class Call:
                 if self.losses
                 else "keep it short, read many keys with get_many, and pass it any random key"
             )
+            if self.claim_refusal:
+                advice += f", and it could not make them wait: {self.claim_refusal}"
             said = f"the atomic function ran out of time after {self.runs} runs, and wrote nothing"
             self.finish(RefusedError(f"{said}: {advice}"))
 

@@ -95,7 +95,7 @@ class Runner(ABC):
         deadline = self._now() + seconds
         call = Call(
             function=function,
-            arguments=copier_of((*arguments, *options.values())),
+            arguments=copier_of([*arguments, *options.values()]),
             keywords=tuple(options),
             deadline=deadline,
             commit_by=deadline - COMMIT_SHARE * seconds,
@@ -156,8 +156,11 @@ class Runner(ABC):
         request = requests.claim(sorted(names), min(seconds, self.store.timeout_seconds / 2))
         try:
             return None if await send(request) is None else names
-        except (RefusedError, CommandError):
-            return set()  # The store is full, or the user may only read one of the keys.
+        except (RefusedError, CommandError) as error:
+            # The store is full, or the user may only read one of the keys.
+            for call in calls:
+                call.claim_refusal = str(error)
+            return set()
 
     async def _prepare(self, calls: Sequence[Call], send: requests.Send, reads_max: int) -> Batch:
         """Read what *calls* have needed so far, and run them on it."""
