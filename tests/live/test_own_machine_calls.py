@@ -3,6 +3,7 @@
 import inspect
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -15,6 +16,7 @@ from multipaxos import (
     Config,
     ReplicatedDict,
     ReplicatedValue,
+    StateMachine,
     connect,
     recipes,
 )
@@ -32,6 +34,12 @@ CALLS = {
     "transaction": ({}, ("BOOK", "1A", "5")),
     "size": (),
 }
+
+
+class Plain(Seats):
+    """Tells its watchers only the whole state."""
+
+    changes = StateMachine.changes
 
 
 @pytest.fixture(scope="module", params=["embedded", "client"])
@@ -83,6 +91,18 @@ def test_watches_and_the_calls_about_the_cluster_work(store: Any, watched: dict[
     store.set_rule("quota_mib", 7)
     assert (store.status()["state"], store.members()[0].uid) == ("seats", "A")
     assert store.rules()["quota_mib"] == 7
+
+
+def test_a_watch_that_would_stay_silent_is_refused(tmp_path: Path) -> None:
+    """Without ``changes``, a machine names no key. Its whole state can be watched."""
+    config = Config(cluster="main", servers=loopback_servers("A"), settings=ALONE)
+    with BlockingReplicatedValue("A", config, directory=tmp_path, state=Plain) as server:
+        server.wait_until_ready()
+        with connect(config, timeout_seconds=WAIT_SECONDS_MAX) as client:
+            for store in (server, client):
+                with pytest.raises(CommandError, match="no method `changes`"):
+                    store.watch("1A").next(WAIT_SECONDS_MAX)
+                store.watch().close()
 
 
 def test_both_embedded_servers_declare_the_same_arguments() -> None:

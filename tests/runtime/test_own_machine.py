@@ -107,6 +107,22 @@ class Peeking(Seats):
         return state.set(command[1], command[0]), 1
 
 
+class Declining(Seats):
+    """Says that it has not booked, without an error."""
+
+    @override
+    def apply(self, state: Any, command: Any) -> Any:
+        return state, False
+
+
+class Straying(Seats):
+    """Also changes a key that the command does not name."""
+
+    @override
+    def apply(self, state: Any, command: Any) -> Any:
+        return (state, None) if command[0] == "SHOW" else (state.set("total", 1), 1)
+
+
 class Deployment(Cluster):
     """Three servers that begin with Seats."""
 
@@ -275,6 +291,9 @@ def test_a_server_warns_once_of_a_read_that_changes_the_state() -> None:
         ("Picky", False, "Not tested: BOOK. It was never sent"),
         ("Picky --runs 2 --jobs 1", False, "Not tested: BOOK"),
         ("Failing", False, "Not tested: BOOK. It only fails"),
+        ("Declining", False, "Not tested: BOOK. It only fails"),
+        ("Straying", False, "changes the key 'total', which the command does not name"),
+        ("Mended", False, "Not tested: `upgraded`"),
         ("Helpful", False, "No invariant broke"),
         ("Misleading", True, "tuple of strings"),
         ("Peeking", True, "SHOW of the state machine seats has reads=True"),
@@ -288,4 +307,5 @@ def test_the_simulator_says_what_it_has_not_tested(words: str, said: str, *, fai
 
     printed = " ".join(f"{result.output} {result.exception}".split())
     assert said in printed
-    assert (result.exit_code != 0, "Not tested" in printed) == (fails, "Not tested" in said)
+    assert (result.exit_code != 0) == fails
+    assert ("Not tested" in printed) == ("Not tested" in said or words == "Straying")

@@ -58,5 +58,5 @@ def _check_versions(targets: Targets, version: int) -> None:
     if lacking:
         raise BadInputError(
             f"Not every server has version {version} of the state machine: {'; '.join(lacking)}. "
-            "Upgrade these servers first. With --force they stop at that link."
+            "Upgrade these servers first, or remove them."
         )

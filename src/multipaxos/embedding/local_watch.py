@@ -11,10 +11,13 @@ from multipaxos.chain.effects import Changes
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.client import Change
 from multipaxos.client.calls import Text, as_texts
+from multipaxos.client.errors import CommandError
 from multipaxos.client.watching import link_before
 from multipaxos.client.wire import given, in_bytes
 from multipaxos.configuration.limits import END_OF_LINK
 from multipaxos.embedding.event_loop import EventLoop, Promise
+from multipaxos.machines.execution.pipelined import inner
+from multipaxos.machines.guard import why_keys_are_silent
 from multipaxos.machines.state_machine import apply_safely
 from multipaxos.machines.texts import as_given, text_from
 from multipaxos.machines.versions.conversions import asked_of, told_by
@@ -39,6 +42,8 @@ class LocalWatch(AsyncIterator[Change]):
         from_link: int | None = None,
     ) -> None:
         """Begin with the next change, or with those of *from_link*."""
+        if key is not None and (why := why_keys_are_silent(inner(server.replica.machine))):
+            raise CommandError(why)
         self._server = server
         self._event_loop = event_loop
         self._key = None if key is None else text_from(*as_texts([key]))

@@ -121,9 +121,7 @@ class GuardedMachine(StateMachine):
             if not is_state(new):
                 return state, self._not_kept("state", new, is_state)
             if self.is_keyed and not changes_only(self.keys(command), old, new):
-                return state, Failure(
-                    "ERR the state machine changes what the command does not name"
-                )
+                return state, self._not_named(command, old, new)
             if self._tell is not None and self.is_read(command) and not is_same(old, new):
                 self._tell(
                     f"the command {command[0]} of the state machine {self.kind} {CHANGING_READ}. "
@@ -213,9 +211,29 @@ class GuardedMachine(StateMachine):
         self._report(TypeError(f"apply {said}, because of this {type(part).__name__} in it"))
         return Failure(f"ERR the state machine {said}: its type is {type(value).__name__}")
 
+    def _not_named(self, command: Command, old: State, new: State) -> Failure:
+        said = "returns a state that is no Map"
+        if isinstance(old, Map) and isinstance(new, Map):
+            others = {*old, *new}.difference(self.keys(command))
+            changed = (k for k in others if not is_same(old.get(k, _ABSENT), new.get(k, _ABSENT)))
+            key = min(changed, default="")
+            said = f"changes the key {key!r:.100}, which the command does not name"
+        self._report(ValueError(f"the machine is keyed, but {command[0]} {said}"))
+        return Failure("ERR the state machine changes what the command does not name")
+
     def _report(self, error: BaseException) -> None:
         if self._tell is not None:
             self._tell(f"the state machine {self.kind} fails:\n{traceback_of(error)}")
+
+
+def why_keys_are_silent(machine: StateMachine) -> str | None:
+    """Return why a watch of one key of *machine* would never get a change; None if it can."""
+    if (
+        isinstance(machine, GuardedMachine)
+        and type(machine.machine).changes is StateMachine.changes
+    ):
+        return f"the state machine {machine.kind} has no method `changes`: watch it without a key"
+    return None
 
 
 def traceback_of(error: BaseException) -> str:

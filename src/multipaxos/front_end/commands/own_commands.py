@@ -46,6 +46,7 @@ from multipaxos.machines.declaring.syntax import capitals
 from multipaxos.machines.execution.arguments import command_from, in_database
 from multipaxos.machines.execution.pipelined import Pipelined, inner
 from multipaxos.machines.execution.walks import TOO_MUCH_TO_READ
+from multipaxos.machines.guard import why_keys_are_silent
 from multipaxos.machines.keyed import COMMANDS as DECLARED
 from multipaxos.machines.keyed import DRAWN
 from multipaxos.machines.keyspace.allowances import TOO_MANY_TOGETHER
@@ -209,6 +210,8 @@ def _watch(request: Request) -> Action:
             return watch(key=None, prefix=prefix)
         case (_, _):
             raise RefusedError("ERR syntax error")
+        case (_,) if why := why_keys_are_silent(inner(request.rules.machine)):
+            raise RefusedError(f"ERR {why}")
         case _:
             return watch(key=texts[0] if texts else None)
 

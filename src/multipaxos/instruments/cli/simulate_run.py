@@ -144,6 +144,8 @@ def tell_untried(page: Page, plan: RunPlan, commands: Iterable[Command]) -> None
                 "valid commands in the class's `examples`, as tuples of strings.",
                 style=f"bold {AMBER}",
             )
+    if plan.machine.version > 1:
+        page.say("Not tested: `upgraded`. Call it on real states in your own tests.", style=AMBER)
 
 
 def tell_machine_error(page: Page, traceback: str | None) -> None:

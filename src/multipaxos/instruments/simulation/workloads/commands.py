@@ -313,6 +313,7 @@ def untried(machine: StateMachine, commands: Iterable[Command]) -> tuple[list[st
     for command in commands:
         state, result = apply_safely(machine, state, command)
         sent.add(command[0])
-        if not isinstance(result, Failure):
+        is_declined = result is False and not machine.is_read(command)
+        if not (is_declined or isinstance(result, Failure)):
             done.add(command[0])
     return sorted(machine.forms.keys() - sent), sorted(machine.forms.keys() & sent - done)
