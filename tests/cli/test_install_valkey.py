@@ -107,6 +107,18 @@ def test_hosts_get_the_files_that_the_settings_name() -> None:
     ]
 
 
+def test_a_relative_dir_hides_no_included_file() -> None:
+    """The hosts would otherwise have no password."""
+    run(f"setup main {THREE} {HOSTS}")
+    Path("main/data/auth").mkdir(parents=True)
+    Path("main/data/auth/pw.conf").write_text("requirepass secret\n")
+    Path("main/valkey.conf").write_text("dir data\ninclude auth/*.conf\n")
+
+    run("setup main")
+
+    assert read_settings(Path("main/V/valkey.conf")).last("requirepass").value == "secret"
+
+
 def test_removing_a_keeper_says_how_to_retire_it() -> None:
     """It would otherwise go on, and could become the primary."""
     run(f"setup main {THREE} {HOSTS}")

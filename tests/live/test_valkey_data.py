@@ -1,6 +1,7 @@
 """A real Valkey's data comes back: after deletions, from a bad log, and from a backup."""
 # ruff: noqa: F811 - fixtures
 
+import os
 import shlex
 import shutil
 import signal
@@ -56,6 +57,53 @@ def test_deleted_keys_are_stored_again(start: Start, cluster: LiveCluster) -> No
     keeper.wait_until_ready()
 
     assert keeper.client(db=2).get("a") == b"\xff"
+
+
+def test_import_takes_only_the_saved_file_that_is_named(
+    start: Start, cluster: LiveCluster, tmp_path: Path
+) -> None:
+    """A standby's file may lack writes. The right one fits, although its Valkey was full."""
+    keeper = start()
+    keeper.client().set("a", os.urandom(3 * 2**20))
+    with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        store.delete_prefix("")
+        store.set_rule("quota_mib", 8)
+    keeper.wait(lambda: "--import" in keeper.page("/readyz"))
+    (older := tmp_path / "default-20310105T120000Z-1.rdb").write_bytes(EMPTY_RDB)
+
+    code, said = refusal(start, "--import", older)
+    follow_advice(keeper, "--import")
+    keeper.wait_until_ready()
+
+    assert (code, "may lack writes" in said) == (1, True)
+    assert keeper.client().strlen("a") == 3 * 2**20
+
+
+def test_scripts_cannot_fill_a_valkey_for_good(start: Start, cluster: LiveCluster) -> None:
+    """Valkey lets a script that has deleted something go on beyond maxmemory."""
+    with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        store.set_rule("quota_mib", 4)
+    keeper, script = start(), "redis.call('del', KEYS[1]) redis.call('set', KEYS[1], ARGV[1])"
+    client = keeper.client()
+
+    with pytest.raises(redis.OutOfMemoryError, match="no room for a script"):  # noqa: PT012
+        for number in range(1000):
+            client.eval(script, 1, number, os.urandom(50_000))
+
+    assert client.eval("return redis.call('strlen', '0')", 0) == 50_000
+    client.flushall()
+    keeper.wait(lambda: keeper.metric("full") == 0)
+    client.eval(script, 1, "a", 1)
+
+
+def test_keeper_that_cannot_reach_the_primary_is_not_ready(start: Start) -> None:
+    """It finds that out before any client does."""
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        start("--advertise", f"127.0.0.1:{closed.getsockname()[1]}")
+        beside = start("--forward-only", is_ready=False)
+
+        beside.wait(lambda: "cannot reach the primary" in beside.page("/readyz"))
 
 
 def test_repair_lists_what_it_skips(

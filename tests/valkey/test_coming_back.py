@@ -1,13 +1,15 @@
 """What is stored can be loaded, and the last good copy is never thrown away."""
 
+from io import BytesIO
 from pathlib import Path
 
 import pytest
-from tests.valkey.world import KEYS, Host, World, size_of
+from tests.valkey.world import KEYS, Host, Route, World, size_of
 
-from multipaxos.valkey.records import SILENCE_SECONDS
+from multipaxos.valkey.records import EMPTY_RDB, SILENCE_SECONDS
 from multipaxos.valkey.replication import RdbFile
 from multipaxos.valkey.snapshots import REPLAY_SECONDS_MIN
+from multipaxos.valkey.stored_log import StoredLog
 from multipaxos.valkey.term import LEASE_SECONDS, Term
 
 MIB = 2**20
@@ -160,7 +162,7 @@ def test_keys_without_a_head_are_not_overwritten(world: World) -> None:
 
 
 def test_keeper_that_cannot_save_keeps_its_valkey(world: World, tmp_path: Path) -> None:
-    """It tries again."""
+    """It tries again, and does not stop before it has succeeded."""
     primary, obstacle = world.start(), tmp_path / "multipaxos-valkey"
     keys = world.write(primary, a=1)
     obstacle.touch()
@@ -169,8 +171,61 @@ def test_keeper_that_cannot_save_keeps_its_valkey(world: World, tmp_path: Path) 
     world.run(30)
 
     assert primary.valkey.keys == keys
+    assert b"cannot save" in world.keys[KEYS.erased]
+    stopping = world.loop.create_task(primary.keeper.stop())
+    world.run(60)
+    assert not stopping.done()
+    world.hosts.remove(primary)
     obstacle.unlink()
-    world.run_until(lambda: said(primary, "--import"))
+    world.run_until(stopping.done)
+    assert b"--import" in world.keys[KEYS.erased]
+
+
+@pytest.mark.parametrize("has_log", [False, True])
+def test_keeper_that_stops_right_after_a_deletion_saves_first(world: World, has_log: bool) -> None:
+    """Its next life would otherwise found an empty store."""
+    primary = world.start()
+    world.write(primary, **{"a": 1} if has_log else {})
+
+    world.keys = {}
+    world.loop.run_until_complete(primary.keeper.stop())
+
+    assert b"--import" in world.keys[KEYS.erased]
+    world.kill(primary)
+
+
+def test_head_that_is_overwritten_counts_as_deleted(world: World, tmp_path: Path) -> None:
+    """The keepers do not end, with the last copies."""
+    primary, _ = world.start(), world.start()
+    world.write(primary, a=1)
+    world.run(1)
+
+    world.keys[KEYS.head] = b""
+    world.run(10)
+
+    assert all("--import" in host.keeper.why_not_ready() for host in world.hosts)
+    assert [path.read_text() for path in tmp_path.rglob("*.rdb")][:1] == ["a=1\n"]
+
+
+@pytest.mark.parametrize("part, is_import", [(b"a=1", True), (EMPTY_RDB, False)])
+def test_interrupted_import_is_not_replaced_by_an_empty_store(
+    world: World, part: bytes, is_import: bool
+) -> None:
+    """An interrupted founding is finished."""
+    stored = StoredLog(Route(world).connect, "test", None)
+    term = world.loop.run_until_complete(Term.begin(stored, None, None))
+    world.loop.run_until_complete(term.add_part(part))
+
+    host = added(world)
+    world.run(10)
+
+    assert (host.is_primary, said(host, "repeat the import")) == (not is_import, is_import)
+    if is_import:
+        term = world.loop.run_until_complete(Term.begin(stored, world.head, None))
+        world.run(10)
+        world.loop.run_until_complete(term.replace_all(RdbFile(BytesIO(b"a=1\n"), 4)))
+        world.run_until(lambda: host.is_primary)
+        assert world.write(host) == {"a": "1"}
 
 
 def test_restore_without_the_valkey_is_no_deletion(world: World) -> None:

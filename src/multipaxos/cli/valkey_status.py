@@ -14,6 +14,7 @@ from multipaxos.cli.targets import Targets
 from multipaxos.client import ClientError
 from multipaxos.valkey.errors import FormatError
 from multipaxos.valkey.records import Head, Keys, Report, Space, decode_head, decode_report
+from multipaxos.valkey.rescue import advice_in
 
 MIB = 2**20
 BEAT_SECONDS = 0.7
@@ -28,7 +29,7 @@ def with_keepers(found: Found, targets: Targets) -> Found:
     serving = {uid: one for uid, one in targets.servers.items() if uid in statuses}
     valkeys = [dict(one) for one in newest.get("valkeys", ())]
     for valkey in valkeys if serving and newest["phase"] == "serving" else ():
-        with suppress(ClientError, FormatError):
+        with suppress(ClientError):
             there = replace(targets, servers=serving, database=valkey["database"])
             valkey.update(_read(there, Keys(valkey["name"]), Space.of(newest)))
     return {
@@ -74,10 +75,12 @@ def in_words(valkey: Mapping[str, Any]) -> Iterator[str]:
 def _read(targets: Targets, keys: Keys, space: Space) -> dict[str, Any]:
     with targets.connect() as store:
         first, note, *values = store.get_many(keys.head, keys.erased, *keys.reports)
+        try:
+            head = decode_head(first, keys.head) or Head()
+        except FormatError as error:
+            return {"damage": f"{error}. Then, {advice_in(note)}" if note else str(error)}
         if note and not first:
-            advice = note.partition(b" ")[2].decode(errors="replace")
-            return {"damage": f"its keys were deleted; {advice}"}
-        head = decode_head(first, keys.head) or Head()
+            return {"damage": f"its keys were deleted; {advice_in(note)}"}
         # The head of a dead primary still names it, and so does its report for a few seconds.
         deadline, primary = time.monotonic() + BEAT_SECONDS, head.primary
         while primary and store.get(keys.head) == first:

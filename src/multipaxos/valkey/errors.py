@@ -33,3 +33,7 @@ class DamagedError(KeeperError):
 
 class FormatError(MultipaxosError):
     """The stored keys are not in a format that this release knows. Starting again cannot help."""
+
+
+class ForeignHeadError(FormatError):
+    """No keeper of any release has written this head."""

@@ -102,22 +102,14 @@ class Keeper:
         await until_one_ends(self._restart(run_valkey), self._report())
 
     async def stop(self) -> None:
-        """Answer the requests that were taken, and hand over. If nobody can, store a snapshot."""
+        """Hand over. If the keys were deleted, wait until this keeper has saved its copy."""
         self._is_stopping = True
-        self.port.stop_reading()
-        gate, snapshots = self.port.gate, self._snapshots
+        await self._hand_over()
         with suppress(TimeoutError):
-            async with asyncio.timeout(DRAIN_SECONDS):
-                await (gate.drain() if gate else asyncio.sleep(POLL_SECONDS))
-        if gate is None or snapshots is None or not await self._resign(gate.term):
-            return
-        # No standby may have tried this log. If one takes over after all, that ends keep().
-        if snapshots.has_log and snapshots.storing_seconds < LAST_SNAPSHOT_SECONDS:
-            await asyncio.sleep(HANDOVER_SECONDS)
-            with suppress(TimeoutError, KeeperError):
-                async with asyncio.timeout(LAST_SNAPSHOT_SECONDS):
-                    await gate.term.confirm()
-                    await snapshots.replace_log()
+            async with asyncio.timeout(HANDOVER_SECONDS):
+                await self._witness.look()
+        while self._witness.is_erased and self.standby is not None:
+            await asyncio.sleep(POLL_SECONDS)
 
     async def live(self, valkey: Valkey) -> None:
         """Make a new *valkey* a standby, and then the primary, until a KeeperError ends that."""
@@ -151,6 +143,23 @@ class Keeper:
             stream.receive(), gate.run(self.port.timeout_seconds), room.run(), self._snapshots.run()
         )
 
+    async def _hand_over(self) -> None:
+        """Answer the requests that were taken, and resign. If nobody follows, store a snapshot."""
+        self.port.stop_reading()
+        gate, snapshots = self.port.gate, self._snapshots
+        with suppress(TimeoutError):
+            async with asyncio.timeout(DRAIN_SECONDS):
+                await (gate.drain() if gate else asyncio.sleep(POLL_SECONDS))
+        if gate is None or snapshots is None or not await self._resign(gate.term):
+            return
+        # No standby may have tried this log. If one takes over after all, that ends keep().
+        if snapshots.has_log and snapshots.storing_seconds < LAST_SNAPSHOT_SECONDS:
+            await asyncio.sleep(HANDOVER_SECONDS)
+            with suppress(TimeoutError, KeeperError):
+                async with asyncio.timeout(LAST_SNAPSHOT_SECONDS):
+                    await gate.term.confirm()
+                    await snapshots.replace_log()
+
     async def _resign(self, term: Term) -> bool:
         self.port.lead(None)
         with suppress(TimeoutError, KeeperError):
@@ -168,6 +177,7 @@ class Keeper:
                 if not self.counts["starts"]:
                     raise ConfigError(f"{error}; its own message is above") from error
                 if self._is_stopping:
+                    self.standby = None
                     return
                 self._note_failure(error)
             pause = RESTART_SECONDS if self.has_caught_up else min(2 * pause, RESTART_SECONDS_MAX)
@@ -192,8 +202,8 @@ class Keeper:
         if self.port.has_primary:
             return ". If a new snapshot does not help, give it the primary's version and settings"
         return (
-            ". If no keeper can apply the log, even with the last primary's version and settings, "
-            f"skip what fails with: {self._command} --repair"
+            ". If no keeper can apply the log, even with the last primary's version and settings "
+            f"and with room in TMPDIR, skip what fails with: {self._command} --repair"
         )
 
     def _why_valkey_not_ready(self) -> str | None:

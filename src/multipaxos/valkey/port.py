@@ -10,12 +10,12 @@ import asyncio
 import re
 import ssl
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from ipaddress import IPv6Address, ip_address
 from math import inf
-from typing import Any
+from typing import Any, NoReturn
 
 from typing_extensions import override
 
@@ -35,9 +35,13 @@ BUSY = re.compile(
     rb"(-(BUSY \w+ is busy running a script|UNKILLABLE Sorry the script already)[\w .]*\r\n)+"
 )
 """Valkey's errors during a long script. They show no data."""
-NO_REPLICAS = b"-NOREPLICAS Not enough good replicas to write.\r\n"
-"""Valkey's error while the keeper makes it refuse all writes."""
-NO_ROOM = b"-OOM the cluster has no room even for a deletion: %b\r\n" % HOW_TO_MAKE_ROOM.encode()
+NO_REPLICAS = re.compile(rb"(-NOREPLICAS Not enough good replicas[^\r]*\r\n)+")
+"""Valkey's errors while the keeper makes it refuse all writes."""
+READ_ONLY = re.compile(
+    rb"(-ERR (Write commands are not allowed|Can not execute a script with write)[^\r]*\r\n)+"
+)
+"""Valkey's errors while the keeper lets scripts only read."""
+NO_ROOM = b"-OOM the cluster has no room %b: " + HOW_TO_MAKE_ROOM.encode() + b"\r\n"
 TOO_MANY = b"-ERR max number of clients reached\r\n"
 DENIED = (
     b"-DENIED Valkey is in protected mode and its default user has no password, so only clients on "
@@ -153,7 +157,10 @@ class Client(End):
         elif self.gate is None:
             self.other.write(data)
         else:
-            self.other.write(self.requests.filter(data, is_full=self.gate.room.is_full))
+            room = self.gate.room
+            self.other.write(
+                self.requests.filter(data, is_full=room.is_full, stops_scripts=room.stops_scripts)
+            )
             if self.gate.is_congested:
                 self.pause("congested")
                 self.gate.when_clear(partial(self.resume, "congested"))
@@ -213,8 +220,10 @@ class ToValkey(End):
             # Nothing passes the gate during a script, but a client must learn of it, and kill it.
             self._client.write(data)
             return
-        if self._gate.room.is_full and not data.replace(NO_REPLICAS, b""):
-            data = data.replace(NO_REPLICAS, NO_ROOM)
+        if self._gate.room.is_full and NO_REPLICAS.fullmatch(data):
+            data = NO_ROOM % b"even for a deletion" * data.count(b"\r\n")
+        elif self._gate.room.stops_scripts and READ_ONLY.fullmatch(data):
+            data = NO_ROOM % b"for a script's writes" * data.count(b"\r\n")
         self._gate.hold(self._deliver, data)
         self._held_bytes += len(data)
         if self._held_bytes > HELD_BYTES_MAX:
@@ -280,7 +289,8 @@ class Port:
             return "there is no primary"
         if self.gate is None and self.other_primary is None:
             return "the primary has advertised the same address as this keeper"
-        if self.trouble and any(client.other is None for client in self.clients):
+        is_wanted = self.gate is None or any(client.other is None for client in self.clients)
+        if self.trouble and is_wanted:
             return f"it cannot reach {'its Valkey' if self.gate else 'the primary'}: {self.trouble}"
         return None
 
@@ -311,6 +321,19 @@ class Port:
                 while self.clients:
                     await asyncio.sleep(REDIAL_SECONDS)
 
+    async def probe(self) -> NoReturn:
+        """Try the way to each new primary before a client does, and again while it fails."""
+        reached = None
+        while True:
+            way, primary = _way_in(self.head), self.other_primary
+            if primary and (way != reached or self.trouble):
+                if end := await self._try_to_dial(self._dial_keeper(End(), primary)):
+                    end.transport.close()
+                    reached = way
+                else:
+                    await asyncio.sleep(DIAL_SECONDS)
+            await asyncio.sleep(REDIAL_SECONDS)
+
     async def connect(self, client: Client) -> None:
         """Join *client* to the primary, or refuse it."""
         try:
@@ -334,13 +357,8 @@ class Port:
             self.counts["denied"] += 1
             client.refuse(DENIED)
             return True
-        try:
-            async with asyncio.timeout(DIAL_SECONDS):
-                upstream = await self._dial(client, primary, gate)
-        except OSError as error:
-            self.trouble = str(error) or "it does not answer"
+        if (upstream := await self._try_to_dial(self._dial(client, primary, gate))) is None:
             return False
-        self.trouble = ""
         if gate is self.gate and (gate or way == _way_in(self.head)):
             client.join(upstream, gate)
         else:
@@ -348,15 +366,26 @@ class Port:
             client.close()
         return True
 
+    async def _try_to_dial(self, dialing: Awaitable[End]) -> End | None:
+        try:
+            async with asyncio.timeout(DIAL_SECONDS):
+                end = await dialing
+        except OSError as error:
+            self.trouble = str(error) or "it does not answer"
+            return None
+        self.trouble = ""
+        return end
+
     async def _dial(self, client: Client, primary: Primary, gate: Gate | None) -> End:
-        loop = asyncio.get_running_loop()
-        if gate is not None:
-            end: End = ToValkey(client, gate)
-            await loop.create_unix_connection(lambda: end, sock=connect_to(gate.valkey.socket))
-        else:
-            end = ToPrimary(client)
-            tls = self._trust() if primary.uses_tls else None
-            await loop.create_connection(lambda: end, primary.host, primary.port, ssl=tls)
+        if gate is None:
+            return await self._dial_keeper(ToPrimary(client), primary)
+        end, loop = ToValkey(client, gate), asyncio.get_running_loop()
+        await loop.create_unix_connection(lambda: end, sock=connect_to(gate.valkey.socket))
+        return end
+
+    async def _dial_keeper(self, end: End, primary: Primary) -> End:
+        tls, loop = self._trust() if primary.uses_tls else None, asyncio.get_running_loop()
+        await loop.create_connection(lambda: end, primary.host, primary.port, ssl=tls)
         return end
 
     def _close_joined(self) -> None:

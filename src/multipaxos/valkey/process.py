@@ -129,6 +129,7 @@ class KeeperProcess:
         work = [
             self._until_stopped(server),
             keeper.watch_primary(),
+            self._port.probe(),
             self._renew_certificate(),
             self._follow_servers(),
         ]

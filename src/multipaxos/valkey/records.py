@@ -15,7 +15,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from multipaxos.configuration.address import Address
-from multipaxos.valkey.errors import FormatError
+from multipaxos.valkey.errors import ForeignHeadError, FormatError
 
 FORMAT = 1
 CHUNK_BYTES = 256 * 1024
@@ -32,6 +32,8 @@ SILENCE_SECONDS = 2.0
 REPORTS_MAX = 16
 QUOTA_SHARE = 0.45
 """The share of the quota that a snapshot and its log may take."""
+QUOTA_SHARE_MAX = 0.7
+"""Scripts and long writes can go beyond that. Up to this share, the next snapshot still fits."""
 
 
 class Span(Struct, frozen=True, kw_only=True):
@@ -252,8 +254,11 @@ def decode_head(value: bytes | None, key: bytes) -> Head | None:
             )
         head = msgspec.json.decode(value, type=Head)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise FormatError(f"the key {key.decode()} belongs to another program: {error}") from error
+        raise ForeignHeadError(
+            f"the key {key.decode()} belongs to another program ({error}): choose another --name, "
+            "or delete that key"
+        ) from error
     if encode_head(head) != value:
         # A write compares the encoded head, so it could never succeed.
-        raise FormatError(f"the key {key.decode()} was changed by another program")
+        raise ForeignHeadError(f"the key {key.decode()} was changed by another program")
     return head

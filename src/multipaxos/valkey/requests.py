@@ -43,6 +43,7 @@ GREETINGS = {
 
 _WITH_SUBCOMMANDS = {b"ACL", b"CLIENT", b"CONFIG", b"FUNCTION", b"SCRIPT"}
 _JUDGED = _WITH_SUBCOMMANDS | {b"REPLCONF"} | {name for name, *_ in REFUSED}
+_SCRIPTS = (b"EVAL", b"EVALSHA", b"FCALL")
 _OF_REPLICAS = (b"listening-port", b"rdb-only")
 """With one of these options of REPLCONF, a client begins to be a replica."""
 _ARRAY = re.compile(rb"\*(-?\d{1,18})\r\n")
@@ -68,7 +69,7 @@ class RequestFilter:
         """Whether all commands so far are GREETINGS."""
         self.host = "127.0.0.1"
         """The client's address."""
-        self._is_full = False
+        self._is_full = self._stops_scripts = False
         self._rest = b""
         """What has arrived, and cannot be judged yet."""
         self._words_left = 0
@@ -77,11 +78,13 @@ class RequestFilter:
         """How much of the present word has yet to arrive."""
         self._is_broken = False
 
-    def filter(self, received: bytes, *, is_full: bool = False) -> bytes:
+    def filter(
+        self, received: bytes, *, is_full: bool = False, stops_scripts: bool = False
+    ) -> bytes:
         """Take the bytes that were *received*, and return those to send to Valkey."""
         if self._is_broken:
             return b""
-        text, self._is_full = self._rest + received, is_full
+        text, self._is_full, self._stops_scripts = self._rest + received, is_full, stops_scripts
         passed, start, at = [], 0, self._bytes_left
         try:
             while at < len(text):
@@ -127,6 +130,8 @@ class RequestFilter:
         elif self.has_only_greeted:
             self._judge([name], is_whole=False)
         self._words_left = count - 1
+        if self._stops_scripts and name in _SCRIPTS:
+            return end, _begun(count, name + b"_RO")
         return end, refusal and _begun(count, refusal)
 
     def _judge(self, words: Sequence[bytes], *, is_whole: bool) -> bytes:

@@ -4,7 +4,8 @@ Makes Valkey refuse writes before the cluster has no room for them.
 A write that Valkey has applied can no longer be refused. So there are two steps.
 
 1. Valkey refuses *growth* while there is still room for deletions, and for one more snapshot. That
-   room is the half of the cluster's reserve that keys with an expiry may use.
+   room is the half of the cluster's reserve that keys with an expiry may use. Valkey lets a script
+   go on once it has deleted something, so if the data keeps growing, scripts may only read.
 2. If others have used that up too, the keeper shrinks its spare key with each write. Before that is
    gone, Valkey refuses *all writes*. Its stream then has only messages and the removal of expired
    keys, which a next primary would remove too. The log pauses, so that a read needs no room.
@@ -16,7 +17,7 @@ from typing import NoReturn
 from multipaxos.front_end.log import Log
 from multipaxos.valkey.control import Valkey
 from multipaxos.valkey.errors import HOW_TO_MAKE_ROOM, KeeperError
-from multipaxos.valkey.records import Space
+from multipaxos.valkey.records import QUOTA_SHARE_MAX, Space
 from multipaxos.valkey.stored_log import SPARE_BYTES
 from multipaxos.valkey.tasks import until_one_ends
 from multipaxos.valkey.term import Term
@@ -41,6 +42,8 @@ class Room:
         """Whether the last snapshot did not fit. A short command, such as COPY, can add much."""
         self.is_full = False
         """Whether Valkey refuses growth."""
+        self.stops_scripts = False
+        """Whether scripts may only read."""
         self.pauses_at: int | None = None
         """While Valkey refuses all writes: an offset after the last one that it has taken."""
         self._term, self._valkey, self._log = term, valkey, log
@@ -60,7 +63,8 @@ class Room:
         if self.pauses_at is not None:
             return "has no room in the cluster even for deletions, so it refuses all writes"
         if self.is_full:
-            return "is at the cluster's quota, so writes that need more memory get OOM"
+            writes = "writes that need more memory" + ", and all of scripts," * self.stops_scripts
+            return f"is at the cluster's quota or a server's memory, so {writes} get OOM"
         return None
 
     @property
@@ -112,6 +116,10 @@ class Room:
 
     async def _limit_writes(self) -> None:
         before, is_exhausted = self.refusal, self._is_exhausted
+        head = self._term.head
+        self.stops_scripts = (
+            head.snapshot_cost + head.log_cost > QUOTA_SHARE_MAX * self.space.limit_bytes
+        )
         if (is_full := self.free_bytes < 0) or self.is_full:
             await self._refuse_growth(is_full=is_full)
         if is_exhausted and self.pauses_at is None:

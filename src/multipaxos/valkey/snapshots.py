@@ -16,7 +16,7 @@ from typing import IO, NoReturn
 from multipaxos.front_end.log import Log
 from multipaxos.valkey.control import Valkey
 from multipaxos.valkey.errors import FullError, ValkeyError
-from multipaxos.valkey.records import CHUNK_BYTES, Snapshot, cost_of_file
+from multipaxos.valkey.records import CHUNK_BYTES, QUOTA_SHARE_MAX, Snapshot, cost_of_file
 from multipaxos.valkey.room import CHECK_SECONDS, Room
 from multipaxos.valkey.stored_log import KEYS_PER_CALL
 from multipaxos.valkey.tasks import until_one_ends
@@ -27,7 +27,7 @@ LOG_BYTES_MIN = 8 * 2**20
 REPLAY_SECONDS_MIN = 5.0
 """It is also replaced when its writes took longer than storing a snapshot would, and than this."""
 STORED_BYTES_PER_SECOND = 5 * 2**20
-PEAK_SHARE = 1.4
+PEAK_SHARE = 2 * QUOTA_SHARE_MAX
 """The share of the quota that a snapshot, its log and the next snapshot may take together."""
 GRACE_SECONDS = 1.0
 """Obsolete pieces stay this long, for the standbys that have yet to read them."""

@@ -22,7 +22,13 @@ from multipaxos.client import (
     RefusedError,
 )
 from multipaxos.front_end.log import Log
-from multipaxos.valkey.errors import DamagedError, FencedError, FullError, KeeperError
+from multipaxos.valkey.errors import (
+    DamagedError,
+    FencedError,
+    ForeignHeadError,
+    FullError,
+    KeeperError,
+)
 from multipaxos.valkey.records import (
     Head,
     Keys,
@@ -76,6 +82,8 @@ class StoredLog:
         """The size of the spare key, as far as this keeper knows."""
         self.overflows = 0
         """How many terms have ended for lack of room, since the cluster last had some."""
+        self.was_ours = False
+        """Whether a valid head was read in this chain. A foreign one then counts as deleted."""
         self._connecting = asyncio.Lock()
         self._connect, self._log = connect, log
         self._store: AsyncValue | None = None
@@ -183,8 +191,15 @@ class StoredLog:
             await store.close()
 
     async def _read(self, *keys: bytes) -> tuple[Head | None, list[Any]]:
-        head, *values = await self.get(self.keys.head, *keys)
-        return decode_head(head, self.keys.head), values
+        text, *values = await self.get(self.keys.head, *keys)
+        try:
+            head = decode_head(text, self.keys.head)
+        except ForeignHeadError:
+            if self.was_ours:
+                return None, values
+            raise
+        self.was_ours |= head is not None
+        return head, values
 
     async def _transact_with_reserve(
         self, expected: dict[bytes, Any], writes: Sequence[Command]

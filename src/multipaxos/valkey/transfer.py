@@ -11,9 +11,16 @@ from typing import IO
 
 from multipaxos.valkey.child import Launch, check_file
 from multipaxos.valkey.errors import KeeperError, ValkeyError
-from multipaxos.valkey.records import QUOTA_SHARE, SILENCE_SECONDS, Space, cost_of_file
+from multipaxos.valkey.records import (
+    QUOTA_SHARE,
+    QUOTA_SHARE_MAX,
+    SILENCE_SECONDS,
+    Space,
+    cost_of_file,
+)
 from multipaxos.valkey.replay import Replay
 from multipaxos.valkey.replication import RdbFile
+from multipaxos.valkey.rescue import advice_in, is_other_file
 from multipaxos.valkey.stored_log import StoredLog
 from multipaxos.valkey.term import Term
 
@@ -34,9 +41,16 @@ async def import_file(stored: StoredLog, path: Path, launch: Launch) -> None:
                 f"the cluster already has the keys {stored.keys.prefix.decode()}*: choose another "
                 "--name, or stop its keepers and delete those keys"
             )
+        (note,) = await stored.get(stored.keys.erased)
+        if note and is_other_file(path.name, note):
+            raise KeeperError(
+                "it is not the newest saved file, and may lack writes. If that one is lost, rename "
+                f"this one. Otherwise, {advice_in(note)}"
+            )
         file = _rdb_in(opened, path)
         limit = Space.of(await stored.status()).limit_bytes
-        if (needed := cost_of_file(file.size) / QUOTA_SHARE) > limit:
+        share = QUOTA_SHARE_MAX if note else QUOTA_SHARE  # A Valkey that was full must fit again.
+        if (needed := cost_of_file(file.size) / share) > limit:
             raise KeeperError(
                 f"it needs a quota of over {ceil(needed / 2**20)} MiB, and servers with four times "
                 "that memory: raise the quota with 'multipaxos rules set quota_mib'"

@@ -93,5 +93,5 @@ class Witness:
             return True
         if chain:  # Otherwise that server has no state yet.
             self._chain, self._head, self._began_at = chain, None, inf
-            self.has_primary = self.is_erased = False
+            self.has_primary = self.is_erased = self._stored.was_ours = False
         return False

@@ -87,9 +87,10 @@ def with_named_files(folder: Path) -> bytes | None:
     A host gets them as one file, which is replaced in one step. Return None if there are none.
     """
     folder = folder.absolute()
-    directives = [*_with_includes(folder, folder / SETTINGS, depth=0)]
+    bases = [folder]
+    directives = [*_with_includes(bases, folder / SETTINGS, depth=0)]
     aclfiles = [one for one in directives if one.name == "aclfile"]
-    for path in _files_in(folder, aclfiles[-1]) if aclfiles else ():
+    for path in _files_in(bases, aclfiles[-1]) if aclfiles else ():
         directives = [one for one in directives if one.name != "aclfile"] + [*users_in(path)]
     if directives == [*directives_in(folder / SETTINGS, depth=0)]:
         return None
@@ -100,16 +101,23 @@ def with_named_files(folder: Path) -> bytes | None:
     return ("".join(lines) or "\n").encode(errors="surrogateescape")
 
 
-def _with_includes(folder: Path, path: Path, *, depth: int) -> Iterator[Directive]:
+def _with_includes(bases: list[Path], path: Path, *, depth: int) -> Iterator[Directive]:
+    """*bases* begins with the set-up's folder, and gets each directory that ``dir`` leads to."""
     for directive in directives_in(path, depth=depth):
-        included = _files_in(folder, directive) if directive.name == "include" else []
+        if directive.name == "dir":
+            bases.append(bases[-1] / directive.value.removeprefix(f"{ETC}/"))
+        included = _files_in(bases, directive) if directive.name == "include" else []
         for each in included:
-            yield from _with_includes(folder, each, depth=depth + 1)
+            yield from _with_includes(bases, each, depth=depth + 1)
         if not included:
             yield directive
 
 
-def _files_in(folder: Path, directive: Directive) -> list[Path]:
+def _files_in(bases: list[Path], directive: Directive) -> list[Path]:
     """Return the files of the set-up that *directive* names. Any other must be on the hosts."""
-    paths = matches(folder, directive.value.removeprefix(f"{ETC}/"))
-    return [path for path in paths if path.is_relative_to(folder) and path.is_file()]
+    folder = bases[0]
+    for base in (bases[-1], folder):
+        paths = matches(base, directive.value.removeprefix(f"{ETC}/"))
+        if found := [path for path in paths if path.is_relative_to(folder) and path.is_file()]:
+            return found
+    return []
