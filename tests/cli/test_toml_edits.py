@@ -53,3 +53,10 @@ def test_comments_within_an_array_stay(items: list[str]) -> None:
     changed = edited(text, ("read",), items)
 
     assert all(f"# {word}" in changed for word in ("first", "beside", "second"))
+
+
+def test_a_prefix_without_its_star_keeps_its_comment() -> None:
+    """It is the same right."""
+    text = "[users.a]\nread = [\n  'x/', # ticket\n]\n"
+
+    assert "'x/', # ticket" in with_user(text, "a", User(read=("x/", "y/")))

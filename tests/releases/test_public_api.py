@@ -1,8 +1,8 @@
 """
 What is public is listed on one page, and what a release made public keeps working.
 
-Each release has a folder. Its file ``names`` lists, by module, at least its new public names and
-arguments. Its other files hold the Python of that release's documents, as it stood there.
+Each release with new public names has a folder. Its file ``names`` lists at least those names and
+their arguments, by module. Its other files hold the Python of that release's documents.
 """
 
 import ast

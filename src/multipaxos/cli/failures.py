@@ -29,6 +29,9 @@ from multipaxos.client.fixed_texts import without_arguments
 from multipaxos.configuration.advice import with_options
 from multipaxos.trace import printable
 
+NOTHING_CHANGED = ", and nothing was changed"
+"""Part of the message about a read that got no answer."""
+
 
 class NoResultError(FailedError):
     """A request has no result: a message for people, and its *kind*, one word for programs."""
@@ -81,7 +84,7 @@ def failure_of(error: ClientError, *, is_read: bool = False) -> NoResultError:  
         case UnknownOutcomeError() if is_read:
             return NoResultError(
                 "unreachable",
-                f"No server answered in time, and nothing was changed: {error}. Try again.",
+                f"No server answered in time{NOTHING_CHANGED}: {error}. Try again.",
             )
         case NotReachableError():
             advice = (

@@ -15,7 +15,7 @@ import click
 from typing_extensions import override
 
 from multipaxos.cli.entry import EXIT_FAILED, EXIT_NOT_DONE, BadInputError, FailedError, refusing
-from multipaxos.cli.failures import NoResultError
+from multipaxos.cli.failures import NOTHING_CHANGED, NoResultError
 from multipaxos.cli.lock_job import EXIT_NOT_EXECUTABLE, EXIT_NOT_FOUND, EXIT_SIGNAL, Job
 from multipaxos.cli.parameters import (
     Parsed,
@@ -86,8 +86,8 @@ class _LockCommand(click.Command):
     "--period",
     metavar="TIME",
     type=duration,
-    help="Run at most once in each such period, such as 1h or 1d, counted from midnight. "
-    "All hosts need the same --zone. Tries once, unless --wait is given.",
+    help="Run at most once in each such period of this host's clock, such as 1h or 1d, "
+    "counted from midnight. All hosts need the same --zone. Tries once, unless --wait is given.",
 )
 @option("--zone", metavar="ZONE", help="The period's time zone, such as Asia/Tokyo. Default: UTC.")
 @click.option(
@@ -182,7 +182,7 @@ def _explained(job: Job, key: str) -> Iterator[None]:
     except NoResultError as error:
         if job.code is None:
             # A request without an answer may still take the lock, for one lease.
-            said = error.message.replace(", and nothing was changed", "")
+            said = error.message.replace(NOTHING_CHANGED, "")
             error.message = f"The command was not run. {said}"  # type: ignore[misc]
         raise
 

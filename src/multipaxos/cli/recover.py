@@ -53,7 +53,7 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
     """
     Find the server with the newest state, and let it continue alone, as a new cluster.
 
-    Use this only when a majority of the members is gone for good, with its disks. It is refused
+    Use this only when a majority of the members has lost its state for good. It is refused
     while enough members answer, or run without answering. Without --accept-loss it changes nothing,
     and shows which log entries may be missing. Afterwards, the old members stop when they hear of
     the new cluster; add other servers with "multipaxos members add".

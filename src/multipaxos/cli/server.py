@@ -98,7 +98,7 @@ def server(
     uid: str, master: bool, config_path: Path | None, directory: Path | None, **options: Any
 ) -> None:
     """
-    Run SERVER (A, B or C) until Ctrl+C.
+    Run SERVER, such as A, until Ctrl+C.
 
     Prints the messages it sends and receives, except routine ones, and each value that it finds to
     be chosen. It prints "ready" when it listens. Exit code 2: it could not start. Exit code 1: it

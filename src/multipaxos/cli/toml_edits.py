@@ -48,9 +48,14 @@ def with_user(text: str, name: str, user: User | None) -> str:
     if known is None or user is None:
         return edited(text, ("users", name), user and table_of(user))
     old, new = table_of(known), table_of(user)
+    written = tomllib.loads(text)["users"][name]
     for key in new | old:
-        if old.get(key) != new.get(key):
-            text = edited(text, ("users", name, key), new.get(key))
+        if old.get(key) != (value := new.get(key)):
+            if key in ("read", "write") and isinstance(value, list):
+                # A prefix that was written without its star stays so, with its comment.
+                spelled = {f"{one.removesuffix('*')}*": one for one in written.get(key, ())}
+                value = [spelled.get(one, one) for one in value]
+            text = edited(text, ("users", name, key), value)
     return text
 
 

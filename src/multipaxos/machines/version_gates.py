@@ -47,3 +47,9 @@ class Since:
     """The server that logs a transaction first checks that no watched key was written."""
     ASCII_CHECKSUMS: Final = 8
     """The state's checksum does not depend on the Unicode tables of a server's Python."""
+
+    SHARED_USERS: Final = 9
+    """The chain holds the newest users' file."""
+
+    SPARED_VALKEYS: Final = 10
+    """FLUSHDB and FLUSHALL keep the keys of ``multipaxos valkey``."""

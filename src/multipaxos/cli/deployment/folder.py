@@ -183,7 +183,9 @@ class SetUp:
         others = {name: each for name, each in self.config.servers.items() if name != uid}
         self.former = (*self.former, self.config.server(uid).peer)
         if not others:
-            raise BadInputError(f"{uid} is the last server in {self.folder}, so it stays.")
+            raise BadInputError(
+                f"{uid} is the last server in {self.folder}: add a new one in the same command."
+            )
         self.text = listing(self.text, others)
         self.pending[FORMER] = former_servers.written(self.former).encode()
 

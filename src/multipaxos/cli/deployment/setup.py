@@ -80,7 +80,7 @@ port_option = partial(number_option, within=(1, PORT_MAX))
     help="Give an application's host an address that leads to that Valkey.",
 )
 @click.option(
-    "--remove", metavar="NAME", multiple=True, help="Forget a proxy, or a server that is no member."
+    "--remove", metavar="NAME", multiple=True, help="Take a proxy or a server out of the folder."
 )
 @option("--kubernetes", "namespace", metavar="NAMESPACE", help="Make three pods instead of hosts.")
 @option("--image", metavar="IMAGE", default="multipaxos", help="The image that the pods run.")

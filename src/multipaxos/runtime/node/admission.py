@@ -44,7 +44,7 @@ from multipaxos.machines.pieces import characters_in
 from multipaxos.machines.pipelines import NAMES, is_bounded, knows_transactions
 from multipaxos.machines.requests import needs_link
 from multipaxos.machines.state_machine import Command
-from multipaxos.machines.versions.earlier import NEWEST_VERSION
+from multipaxos.machines.version_gates import Since
 from multipaxos.runtime.node.dates import dated_anew
 from multipaxos.runtime.node.estimates import FREE, Estimate, dry_run, estimate_of
 from multipaxos.runtime.node.long_reads import MAY_BE_LOCAL, LongReads
@@ -149,7 +149,8 @@ class Admission:
             self._read_here(request_id, command, is_quick=False)
             return
         is_read = self._replica.machine.is_read(command)
-        if self._replica.machine.version < NEWEST_VERSION and erases_valkey(self._replica, command):
+        is_unspared = self._replica.machine.version < Since.SPARED_VALKEYS
+        if is_unspared and erases_valkey(self._replica, command):
             self._on_outcome(request_id, TOO_COSTLY_TOGETHER if is_divisible else ERASES_VALKEY)
             return
         if self.peer_commands and not self._suits_peers(request, is_divisible=is_divisible):

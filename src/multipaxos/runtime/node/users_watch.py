@@ -19,6 +19,7 @@ from multipaxos.configuration.user_editions import Edition, edition_of
 from multipaxos.configuration.users import parse_users, read_text_and_users
 from multipaxos.loop.reactor import Scheduler, Timeout
 from multipaxos.machines.charter import Charter, UsersFile, users_command
+from multipaxos.machines.version_gates import Since
 from multipaxos.runtime.node.file_watch import FileWatch
 from multipaxos.runtime.node.logins import Logins
 from multipaxos.runtime.node.requests import ServerRequests, Submitter
@@ -147,7 +148,7 @@ class UsersWatch(FileWatch[Logins]):
         if not replica.is_member:
             return False
         if replica.machine.is_built_in:
-            return charter.rules.machine_version >= USERS_RELEASE
+            return charter.rules.machine_version >= Since.SHARED_USERS
         # The version of a user's own machine says nothing about the servers' releases.
         told = [replica.whereabouts.get(m.uid) for m in charter.members if m.uid != replica.uid]
         are_upgraded = all(at is not None and at.release >= USERS_RELEASE for at in told)
