@@ -391,6 +391,18 @@ def test_only_the_messages_of_the_current_step_stand_out(page: Page) -> None:
     assert len(page.all(".ring-message:not(.is-aside)")) == 1 < len(page.all(".ring-message"))
 
 
+def test_an_answer_shows_a_failed_condition_or_an_error(page: Page) -> None:
+    """Both commands get a link, but neither is "ok"."""
+    commands = ("SET n x", "CAS n y z", "INCR n")
+    page.open_script("state dictionary\n" + "".join(f"ask A {c}\ndeliver all\n" for c in commands))
+    page.press_on_page(page.keys.END, "f")
+    page.settle()
+
+    labels = page.all("[data-kind=returned] .st-label")
+
+    assert [str(one.get_attribute("textContent"))[:3] for one in labels] == ["ok", "not", "ERR"]
+
+
 def test_the_logs_show_who_is_behind(page: Page) -> None:
     """A has just decided link 4, B has only accepted it, and C is cut off."""
     page.open("#scenario=12_lagging_server_catches_up&at=170")

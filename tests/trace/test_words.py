@@ -25,10 +25,11 @@ from multipaxos.chain.messages import (
     Sync,
     WhereAreYou,
 )
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, Failure, Result
 from multipaxos.machines.texts import text_of
 from multipaxos.speed.parts import FetchPart, SnapshotPart
 from multipaxos.trace import describe_link, plain, printable, quoted
+from multipaxos.trace.words.events import outcome
 from multipaxos.trace.words.messages import describe_message
 
 TWO_A = ProposalID(2, "A")
@@ -156,6 +157,14 @@ def test_messages_are_described(message: Message | ChainMessage, shown: str) -> 
     assert isinstance(described, dict)
 
     assert describe_message(described) == shown
+
+
+@pytest.mark.parametrize(
+    "result, shown", [(True, "ok"), (0, "ok 0"), (False, "not done"), (Failure("ERR no"), "ERR no")]
+)
+def test_only_a_success_is_ok(result: Result, shown: str) -> None:
+    """A command that fails gets a link too."""
+    assert outcome({"status": "ok", "result": plain(result), "link": 3}) == f"{shown}, link 3"
 
 
 def test_no_message_is_left_out() -> None:

@@ -13,7 +13,7 @@ an index into ``events``; ``null`` stands where there is none.
 - ``manual``: whether messages wait at its end to be delivered by hand
 - ``events``: the trace, its header first
 - ``said``: one sentence for each event
-- ``values``: for each event the link, state or change of members in it, in a few words, or ``null``
+- ``values``: for each event its link, state, result or change of members, in brief, or ``null``
 - ``why``: for each event the name of its rule and a paragraph, or ``null``
 - ``rules``: the rules that are named, each with ``title``, ``text``, ``invariant``, ``paper``,
   ``file``, ``line`` and ``source``
@@ -53,7 +53,7 @@ from multipaxos.instruments.lab.script import OFFSTAGE
 from multipaxos.instruments.simulation.cluster import SimulatedCluster
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import plain_event
-from multipaxos.trace.words.values import decided, describe_change, state
+from multipaxos.trace.words.values import decided, describe_change, describe_result, state
 
 VERSION = 2
 """The format's version. Increase it with every change that affects the page."""
@@ -130,6 +130,8 @@ def _value_in(event: TraceEvent) -> str | None:
     fields = event.fields
     if event.kind == "called":
         return describe_change([str(fields["operation"]).upper(), *fields["arguments"]])
+    if event.kind == "returned":
+        return describe_result(fields.get("result"))
     if event.kind == "caught up":
         return state(fields["value"])
     match fields["link"] if event.kind in ("resolved", "learned") else _link_in(fields):

@@ -301,12 +301,15 @@ def _members(fields: Fields) -> str:
 
 
 def outcome(fields: Fields) -> str:
-    """Return what a client is told: ``ok, link 1``, ``refused: ...`` or ``unknown: ...``."""
+    """Return what a client is told: ``ok, link 1``, ``not done, link 1`` or ``refused: ...``."""
     status = name(fields["status"])
     if status != "ok":
         return f"{status}: {text(fields['reason'])}" if fields.get("reason") else status
-    result, link = describe_result(fields.get("result")), fields.get("link")
-    said = f"ok {clipped(result, 80)}".rstrip()
+    result, link = fields.get("result"), fields.get("link")
+    said = clipped(describe_result(result), 80)
+    has_failed = result is False or isinstance(result, Mapping)
+    if not has_failed:
+        said = f"ok {said}".rstrip()
     return said if link is None else f"{said}, link {link}"
 
 

@@ -92,7 +92,7 @@ export function spacetimeCallNode(item, place) {
     domSvg("text", {
       class: "st-label",
       x: item.client + away * em * 0.5,
-      y: item.back ? line.y2 + em * 0.95 : line.y1 - em * 0.4,
+      y: (item.back ? line.y2 : line.y1) - em * 0.5,
       "text-anchor": away > 0 ? "start" : "end",
       text: domCut(item.words, room),
     }),

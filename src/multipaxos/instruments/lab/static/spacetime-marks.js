@@ -75,7 +75,8 @@ export function spacetimeMark(event, isBroken) {
 /** Say what a client asked for, or was told, in the few letters that fit on its arrow. */
 export function spacetimeCallWords(event) {
   if (event.kind === "called") return event.words ?? [event.operation, ...event.arguments].join(" ");
-  return event.status === "ok" ? "ok" : `${event.status}${event.reason ? `: ${event.reason}` : ""}`;
+  if (event.status === "ok") return event.words || "ok";
+  return `${event.status}${event.reason ? `: ${event.reason}` : ""}`;
 }
 
 function spacetimePath(sign, size) {
