@@ -2,12 +2,14 @@
 
 import dataclasses
 import re
+from itertools import takewhile
 
 import pytest
 from tests.docs.documents import LOCAL_LAB, documents, read
 from tests.docs.tables import rows
 
 from multipaxos.instruments.cli.options import PORT
+from multipaxos.instruments.diagram.index import TRIGGERS
 from multipaxos.instruments.lab import Simulation
 from multipaxos.instruments.lab import run as run_form
 from multipaxos.instruments.lab.gallery import scenarios
@@ -19,6 +21,7 @@ from multipaxos.instruments.lab.story.road import ways
 PAGE = "docs/reference/lab.md"
 
 NAME = re.compile(r"``(\w+)``")
+MATTERS = {"accepted", "accepted early", "refused", "learned", "returned", "crashed", "takeover"}
 
 
 @pytest.fixture(scope="module")
@@ -96,20 +99,16 @@ def test_every_answer_to_a_learner_links_to_a_picture_or_a_run() -> None:
     assert [answer for answer in answers if LOCAL_LAB not in answer] == []
 
 
-def test_a_link_to_a_run_opens_it_at_a_step_that_matters() -> None:
-    """A change of the protocol moves the steps, and most others are messages or saves."""
+def test_a_link_to_a_run_opens_it_after_a_step_that_matters() -> None:
+    """A change of the protocol moves the steps. Halfway through one, a server's card is wrong."""
     links = re.findall(r"#scenario=(\w+)(?:&at=(\d+))?", read("docs/questions.md"))
     scripts = {one.name: one.script for one in scenarios()}
     events = {name: run_of(play(scripts[name]))["events"] for name in dict(links)}
 
-    kinds = {events[name][int(at) - 1]["kind"] for name, at in links}
+    for name, at in links:
+        kinds = [event["kind"] for event in events[name]]
+        done = takewhile(lambda kind: kind != "delivered", reversed(kinds[: int(at)]))
+        left = takewhile(lambda kind: kind not in TRIGGERS, kinds[int(at) :])
 
-    assert kinds <= {
-        "chosen",
-        "refused",
-        "learned",
-        "crashed",
-        "takeover",
-        "accepted",
-        "accepted early",
-    }
+        assert MATTERS & set(done), (name, at)
+        assert set(left) <= {"sent", "dropped", "timer set", "timer cancelled"}, (name, at)
