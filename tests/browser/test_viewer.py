@@ -391,6 +391,19 @@ def test_only_the_messages_of_the_current_step_stand_out(page: Page) -> None:
     assert len(page.all(".ring-message:not(.is-aside)")) == 1 < len(page.all(".ring-message"))
 
 
+def test_messages_lost_in_bulk_do_not_hide_the_step(page: Page) -> None:
+    """The caption is about the Prepares that A repeats; its last command loses all messages."""
+    page.open("#scenario=09_partition_of_five&at=130")
+    page.settle()
+
+    kinds = [one.get_attribute("data-kind") for one in page.all(".st-arrow:not(.is-aside)")]
+    labels = [one.text for one in page.all(".st-label:not(.is-future, .is-future *)")]
+
+    assert kinds == ["Prepare"] * 4
+    assert "retransmit" in labels
+    assert "Prepare 2.D" not in labels
+
+
 def test_an_answer_shows_a_failed_condition_or_an_error(page: Page) -> None:
     """Both commands get a link, but neither is "ok"."""
     commands = ("SET n x", "CAS n y z", "INCR n")

@@ -2,6 +2,7 @@
 
 import { proposalColour } from "./colour.js";
 import { domCut, domFit, domSvg } from "./dom.js";
+import { runSwept } from "./run-focus.js";
 import { runMessageForms } from "./run-words.js";
 import { spacetimeSign } from "./spacetime-marks.js";
 
@@ -71,6 +72,7 @@ export function spacetimeArrowNode(item, place, run) {
   node.style.color = message.refused ? "var(--ink-dim)" : proposalColour(run, message.link, message.proposal);
   node.labLabel = spacetimeArrowLabel(item, place, run, end);
   for (const part of [node, node.labLabel]) part.classList.toggle("is-refused", Boolean(message.refused));
+  for (const part of [node, node.labLabel]) part.classList.toggle("is-swept", runSwept(run.payload).has(message.ended));
   return node;
 }
 

@@ -1,10 +1,13 @@
 // Where each event stands: its height in the picture, in rows, by the order of the run.
 
+import { runSwept } from "./run-focus.js";
+
 const SPACETIME_WORDLESS = new Set(["saved", "sent", "delivered", "dropped", "called", "returned"]);
 const SPACETIME_WIDE = new Set(["chosen", "violated", "wires", "members"]);
 
 /** Tell how far below the event before it an event stands, in rows. */
-function spacetimeGap(event, before, { sameStep, belowOpenEnd }) {
+function spacetimeGap(event, before, { sameStep, sameSweep, belowOpenEnd }) {
+  if (sameSweep) return 0;
   if (belowOpenEnd) return event.kind === "sent" && sameStep ? 0.7 : 1.3;
   if (before?.kind === "chosen") return SPACETIME_WIDE.has(event.kind) ? 2.8 : 2.3;
   if (SPACETIME_WIDE.has(event.kind)) return 1.25;
@@ -29,6 +32,7 @@ function spacetimeLeap(event, before, clock) {
 export function spacetimeRows(payload, visible, { steps, openEnds }) {
   const { events } = payload;
   const clock = events[0]?.clock;
+  const swept = runSwept(payload);
   const y = new Float64Array(events.length);
   const leaps = [];
   const shown = [];
@@ -39,6 +43,7 @@ export function spacetimeRows(payload, visible, { steps, openEnds }) {
     if (visible.events[index]) {
       height += spacetimeGap(event, before, {
         sameStep: steps[index] === steps[last],
+        sameSweep: swept.has(index) && swept.has(last),
         belowOpenEnd: openEnds.has(last),
       });
       if (spacetimeLeap(event, before, clock)) {
