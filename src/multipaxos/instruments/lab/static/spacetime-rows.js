@@ -11,6 +11,7 @@ function spacetimeGap(event, before, { sameStep, sameSweep, belowOpenEnd }) {
   if (belowOpenEnd) return event.kind === "sent" && sameStep ? 0.7 : 1.3;
   if (before?.kind === "chosen") return SPACETIME_WIDE.has(event.kind) ? 2.8 : 2.3;
   if (SPACETIME_WIDE.has(event.kind)) return 1.25;
+  if (event.kind === "called" && before?.kind === "returned") return 1.8;
   if (!before || !sameStep || SPACETIME_WIDE.has(before.kind)) return 1;
   if (event.kind === "sent") return before.kind === "sent" ? 0.2 : 0.55;
   if (event.kind === "saved") return 0.3;
