@@ -425,6 +425,18 @@ def test_the_logs_show_who_is_behind(page: Page) -> None:
     assert page.run(LOGS) == [decided, [*decided[:3], "four is-accepted"], decided[:1]]
 
 
+def test_renewals_do_not_push_writes_out_of_the_logs(page: Page) -> None:
+    """Of the renewals, only the newest link is shown."""
+    page.open_script("master\nautomatic\nadvance 3s\npropose A x\nadvance 5s\n")
+    page.press_on_page(page.keys.END)
+    page.settle()
+
+    election, write, renewal = page.run(LOGS)[0]
+
+    assert write == "x is-decided"
+    assert election == renewal
+
+
 def test_the_logs_have_room_for_the_names_of_servers(page: Page) -> None:
     """Names often differ only at their ends."""
     page.open_script("servers server-1 server-2 server-3\npropose server-1 x\n")

@@ -20,6 +20,17 @@ function logsCell(run, server, link) {
   return cell;
 }
 
+/** Choose the links to show: the newest that any of the *servers* has reached, without old renewals of a lease. */
+function logsLinks(servers) {
+  const decided = Math.max(2, ...servers.flatMap(({ link, disk }) => [link, disk.link])) - 1;
+  const entries = servers.flatMap(({ log }) => log).filter(({ link, isRenewal }) => link < decided && !isRenewal);
+  const older = [...new Set(entries.map(({ link }) => link))].sort((one, other) => one - other);
+  const newest = Math.max(decided + 1, ...servers.flatMap(({ early }) => early.map(({ link }) => link)));
+  const links = [...older, ...Array.from({ length: RUN_LOG_LINKS }, (_, place) => decided + place)];
+  const reached = links.filter((link) => link <= newest);
+  return reached.length < RUN_LOG_LINKS ? links.slice(0, RUN_LOG_LINKS) : reached.slice(-RUN_LOG_LINKS);
+}
+
 /** Fill the *table* with the logs, at each instant. */
 export function createLogsView(table, store) {
   const draw = () => {
@@ -28,8 +39,7 @@ export function createLogsView(table, store) {
     // A trace tells what a server has decided just after the save that holds it.
     const soon = run.state(Math.min(run.events.length, at + RUN_LOG_LINKS)).servers;
     const servers = Object.entries(run.state(at).servers).map(([uid, one]) => [uid, { ...one, log: [...soon[uid].log, ...one.log] }]);
-    const newest = Math.max(RUN_LOG_LINKS, ...servers.flatMap(([, one]) => [one, one.disk, ...one.early].map(({ link }) => link)));
-    const links = Array.from({ length: RUN_LOG_LINKS }, (_, place) => newest - RUN_LOG_LINKS + 1 + place);
+    const links = logsLinks(servers.map(([, server]) => server));
     table.replaceChildren(
       domNode("tr", {}, ...["link", ...links].map((text) => domNode("th", { scope: "col", text }))),
       ...servers.map(([uid, server]) =>

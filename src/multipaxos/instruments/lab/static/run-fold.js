@@ -28,7 +28,7 @@ function runCompareNumbers(one, other) {
 function runNewServer(status) {
   return {
     ...RUN_PROCESS_GONE, status, disk: { ...RUN_UNKNOWN, link: null, file: true },
-    clock: 1, diskFault: "", log: [], isUnnamed: false, early: [],
+    clock: 1, diskFault: "", log: [], master: null, isUnnamed: false, early: [],
   };
 }
 
@@ -80,9 +80,16 @@ function runAcceptedEarly(server, event) {
 
 /** Log the *entry* of a decided link, and go on to the next link unless the server is there already. */
 function runClosed(server, entry) {
-  const closed = { log: [...server.log.slice(-RUN_LOG_LINKS), entry] };
+  const closed = { log: [...server.log.filter(({ isRenewal }) => !isRenewal).slice(-RUN_LOG_LINKS), entry] };
   const next = entry.link + 1;
   return server.link !== null && server.link >= next ? closed : { ...closed, link: next, memory: RUN_BLANK };
+}
+
+/** A link that names the same master again only renews its lease. It stays in the log until the next link comes. */
+function runLearned(server, { instance, link, words }) {
+  const entry = { link: instance, value: words };
+  if (link?.type !== "NewMaster") return runClosed(server, entry);
+  return { ...runClosed(server, { ...entry, isRenewal: link.uid === server.master }), master: link.uid };
 }
 
 function runTimers(server, event) {
@@ -139,7 +146,7 @@ function runServerPatch(server, event, isSimulated) {
       return runAcceptedEarly(server, event);
     case "resolved":
     case "learned":
-      return runClosed(server, { link: event.instance, value: event.words });
+      return runLearned(server, event);
     case "caught up":
       return runClosed(server, { link: event.instance - 1, value: event.words, isState: true });
     case "timer set":
