@@ -450,6 +450,21 @@ def test_the_logs_have_room_for_the_names_of_servers(page: Page) -> None:
     assert are_cut == [False] * 3
 
 
+def test_timers_do_not_cover_the_words_on_small_cards(page: Page) -> None:
+    """With a master, the servers have the most timers."""
+    page.open_script("servers A B C D E\nmaster\nautomatic\nadvance 3s\n")
+    page.press_on_page(page.keys.END)
+    page.settle()
+
+    gaps = page.run("""
+        return [...document.querySelectorAll(".ring-timer")].map((timer) =>
+          timer.parentNode.querySelector(".ring-head").getBoundingClientRect().top
+          - timer.getBoundingClientRect().bottom);
+    """)
+
+    assert min(gaps) >= 0
+
+
 def test_three_groups_have_three_walls_in_the_ring(page: Page) -> None:
     """Not a bar for each pair of servers. The messages of A stay on its side."""
     page.open_script("servers A B C D E\npartition A B | C | D E\npropose A x\n")

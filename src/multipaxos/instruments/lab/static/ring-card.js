@@ -47,7 +47,7 @@ function ringSmall(colourOf, server) {
   if (server.status === "unknown") return [words];
   const votes = ringIsGone(server) ? server.disk : server.memory;
   if (votes.file === false) return [words, domSvg("text", { class: "ring-none", x: 14, y: 94, text: "no file" })];
-  return [words, ...ringHeads(14, 90, 78), ...ringRow(colourOf, server, votes, [14, 90], 98)];
+  return [words, ...ringHeads(14, 90, 91), ...ringRow(colourOf, server, votes, [14, 90], 111)];
 }
 
 function ringIsGone({ status }) {

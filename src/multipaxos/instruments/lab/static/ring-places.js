@@ -1,7 +1,7 @@
 // Layout of the ring: servers on a circle, messages on the chords between them.
 
 const RING_CARD = [280, 132];
-const RING_SMALL_CARD = [214, 108]; // omits the disk; used where full cards would overlap
+const RING_SMALL_CARD = [214, 121]; // omits the disk; used where full cards would overlap
 const RING_GAP = 4; // between two cards, at least
 const RING_SCALE_MIN = 0.4;
 const RING_MARGIN = 10;
