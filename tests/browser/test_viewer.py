@@ -408,12 +408,14 @@ def test_an_answer_shows_a_failed_condition_or_an_error(page: Page) -> None:
     """Both commands get a link, but neither is "ok"."""
     commands = ("SET n x", "CAS n y z", "INCR n")
     page.open_script("state dictionary\n" + "".join(f"ask A {c}\ndeliver all\n" for c in commands))
-    page.press_on_page(page.keys.END, "f")
+    page.resize(1440, 1200)
+    page.press_on_page(page.keys.END)
     page.settle()
 
-    labels = page.all("[data-kind=returned] .st-label")
+    *_, condition, error = page.all("[data-kind=returned] .st-label")
 
-    assert [str(one.get_attribute("textContent"))[:3] for one in labels] == ["ok", "not", "ERR"]
+    assert condition.text == "not done"
+    assert error.text.startswith("ERR value")
 
 
 def test_the_logs_show_who_is_behind(page: Page) -> None:

@@ -14,6 +14,7 @@ function spacetimeGap(event, before, { sameStep, sameSweep, belowOpenEnd }) {
   if (event.kind === "called" && before?.kind === "returned") return 1.8;
   if (!before || !sameStep || SPACETIME_WIDE.has(before.kind)) return 1;
   if (event.kind === "sent") return before.kind === "sent" ? 0.2 : 0.55;
+  if (event.kind === "returned") return 1.1;
   if (event.kind === "saved") return 0.3;
   if (SPACETIME_WORDLESS.has(event.kind)) return 0.6;
   return SPACETIME_WORDLESS.has(before.kind) ? 0.3 : 0.68;
