@@ -149,13 +149,15 @@ def test_bugs_are_available_as_json() -> None:
     assert PromisesWithoutRecord.__name__ in one["code"]
 
 
-def test_the_error_for_an_unknown_bug_lists_the_known_ones() -> None:
+@pytest.mark.parametrize(
+    "name, hint", [("any_value", "did you mean 'any-value'?"), ("x", "multipaxos bugs lists them.")]
+)
+def test_the_error_for_an_unknown_bug_suggests_a_similar_one(name: str, hint: str) -> None:
     """A sentence, and exit code 2."""
-    result = run("own-valeu")
+    result = run(name)
 
     assert result.exit_code == 2
-    assert result.output.startswith("Error: There is no bug called 'own-valeu'; these can be")
-    assert result.output.endswith(f"{[*BUGS][-1]}.\n")
+    assert result.output == f"Error: There is no bug called '{name}'; {hint}\n"
 
 
 @pytest.mark.parametrize("command", ["simulate", "explore"])

@@ -71,9 +71,9 @@ def test_the_quorums_of_a_bug_are_used() -> None:
     assert quorums.have_accepted("CD")
 
 
-def test_an_unknown_bug_is_refused_with_a_list_of_the_known_ones() -> None:
+def test_an_unknown_bug_is_refused_with_a_suggestion() -> None:
     """A slip of the pen is no correct run."""
-    with pytest.raises(UnknownBugError, match="there is no bug called 'own-valeu'; these can be"):
+    with pytest.raises(UnknownBugError, match="there is no bug called 'own-valeu'; did you mean"):
         find_bug("own-valeu")
     with pytest.raises(UnknownBugError):
         compose_with(PLAIN, "own-valeu")

@@ -38,8 +38,9 @@ def find_bug(name: str) -> Bug:
     """Return the bug called *name*. Raises UnknownBugError."""
     bug = BUGS.get(name)
     if bug is None:
-        names = ", ".join(dict.fromkeys([*get_close_matches(name, BUGS), *BUGS]))
-        msg = f"there is no bug called {name!r}; these can be switched on: {names}"
+        alike = get_close_matches(name, BUGS, n=1)
+        hint = f"did you mean {alike[0]!r}?" if alike else "multipaxos bugs lists them"
+        msg = f"there is no bug called {name!r}; {hint}"
         raise UnknownBugError(msg)
     return bug
 
