@@ -24,7 +24,8 @@ FOR_BEGINNERS = {
         f"{_X_IS_CHOSEN}\n{_C_GETS_Y_ACCEPTED}",
     ),
     "any-value": Harm(
-        "Two values are chosen. B knows of y under 2.C and of x under 2.A, and takes the lower.",
+        "Two values are chosen. C falls silent, so B starts a round of its own. It knows of y "
+        "under 2.C and of x under 2.A, and takes the lower.",
         f"""{_ONLY_A_ACCEPTS_X}
         {_C_GETS_Y_ACCEPTED}
         fire B takeover
@@ -48,7 +49,8 @@ FOR_BEGINNERS = {
         deliver C->D Prepare, D->C Promise, C->D Accept""",
     ),
     "forgotten-acceptance": Harm(
-        "Two values are chosen. Only B could tell C of x, and B has forgotten it.",
+        "Two values are chosen. B saved x, but does not load it when it restarts, so it reports "
+        "nothing to C.",
         f"{_X_IS_CHOSEN}\ncrash B\nrestart B\n{_C_GETS_Y_ACCEPTED}",
     ),
     "resolved-at-once": Harm(

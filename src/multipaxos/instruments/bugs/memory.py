@@ -51,8 +51,8 @@ class ForgetsItsAcceptance(PaxosInstance):
     """
     Forgets its acceptance when it restarts.
 
-    Mistake: the accepted value is kept in memory "until it is committed". If it was chosen with
-    this acceptor's vote, a later proposer may never hear of it.
+    Mistake: a restart loads the promise, but not the accepted value, "which was not committed". If
+    it was chosen with this acceptor's vote, a later proposer may never hear of it.
 
     Rule: what an acceptor has accepted survives its crash: it is in stable storage before the
     answer leaves (Paxos Made Simple, 2.5).

@@ -151,7 +151,7 @@ class AdoptsAnyValue(PaxosInstance):
     Simple, 2.2, P2c); lower ones were proposed by those who did not see it chosen.
 
     Met: in code that keeps "the accepted value" of a round in one variable which each promise
-    overwrites. Tests rarely find it: the shortest run that shows it is the longest of all.
+    overwrites. Tests rarely find it: it takes three rounds, with their messages in the right order.
     """
 
     @override

@@ -54,8 +54,8 @@ class HalfIsEnough(UncheckedQuorums):
     """
     Treats half of the servers as a majority.
 
-    Mistake: a number of acceptors is compared with ``>=`` instead of ``>``, or rounded down. The
-    two halves of an evenly split cluster then decide independently.
+    Mistake: the votes are compared with half of the servers by ``>=`` instead of ``>``. The two
+    halves of an evenly split cluster then decide independently.
 
     Rule: a majority is more than half, so that any two have an acceptor in common (Paxos Made
     Simple, 2.1).

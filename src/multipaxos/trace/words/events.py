@@ -105,7 +105,7 @@ def _trace(_server: str, fields: Fields) -> str:
 
 
 def _started(fields: Fields) -> str:
-    return "starts with its memory" if fields["memory"] else "starts without memory"
+    return "starts from its disk" if fields["memory"] else "starts without memory"
 
 
 _DISK = {
@@ -342,7 +342,7 @@ def _timer(fields: Fields) -> str:
 
 _TIMERS = {
     "backoff": "tries again",
-    "retransmit": "repeats itself",
+    "retransmit": "repeats its Prepare or Accept",
     "election": "seeks mastership",
 }
 """Notes for timers that fire. The other timers cause events of their own."""
@@ -396,7 +396,7 @@ EVENTS: Mapping[str, Words] = {
     ),
     "takeover": Words(
         line=lambda fields: f"takes over: {_text(fields)}",
-        note=lambda fields: f"takes over {number(fields['accepted_id'])}",
+        note=lambda fields: f"tries to finish round {number(fields['accepted_id'])}",
     ),
     "forwarded": Words(line=_forwarded),
     "lease began": Words(
