@@ -1,5 +1,6 @@
 """``multipaxos explore``: what it prints, what it refuses, and what a disaster looks like."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -127,6 +128,15 @@ def test_a_violation_in_the_chain_model_is_drawn() -> None:
     assert "I10 OneReader is broken, after 12 steps." in result.stdout
     assert "A and B each trust a lease at one instant" in " ".join(result.stdout.split())
     assert "trusts its lease until" in result.stdout
+
+
+def test_the_picture_has_as_many_steps_as_the_verdict() -> None:
+    """What the learners hear belongs to the last step. The lowest number is put in words."""
+    result = explore("--bug", "forgotten-numbers")
+
+    assert "after 11 steps" in result.stdout
+    assert re.findall(r"^ ?(\d+)  \|", result.stdout, re.MULTILINE)[-1] == "11"
+    assert "promised 0." not in result.stdout
 
 
 @pytest.mark.parametrize(

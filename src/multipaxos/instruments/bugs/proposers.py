@@ -83,7 +83,7 @@ class ForgetsItsNumbers(PaxosInstance):
 
     Mistake: the proposer counts from scratch after each restart, without asking its own acceptor,
     which knows better. It mistakes promises and values still in flight from before for current
-    ones.
+    ones. To play that here, a server's acceptor refuses all of that server's own requests.
 
     Rule: different proposals have different numbers; each proposer remembers in stable storage the
     highest number that it has used (Paxos Made Simple, 2.5).

@@ -24,6 +24,7 @@ from multipaxos.instruments.exploration.roles.server import (
     Timeout,
 )
 from multipaxos.instruments.exploration.step_trace import StepTrace
+from multipaxos.trace.words.values import number
 
 TIMERS = {Timeout: Timer.BACKOFF, Repeat: Timer.RETRANSMIT}
 
@@ -51,13 +52,15 @@ class RoleReplay(StepTrace):
     def play(self, path: Iterable[Event]) -> None:
         """Trace the steps of *path*."""
         for event in path:
+            self.step += 1
             self._play(event)
 
     def lead_astray(self, beliefs: Sequence[Belief]) -> None:
         """
         Trace the deliveries that make a different server resolve each of *beliefs*.
 
-        A server receives its own acceptance at once, so it may have resolved a value already.
+        They belong to the last step, because the model does not count what learners hear. A server
+        receives its own acceptance at once, so it may have resolved a value already.
         """
         free = list(self.servers)
         for belief in beliefs:
@@ -66,7 +69,8 @@ class RoleReplay(StepTrace):
             if possible:
                 uid, way = min(possible, key=lambda found: len(found[1]))
                 free.remove(uid)
-                self.play(way)
+                for event in way:
+                    self._play(event)
 
     def _way_to(self, uid: PeerID, belief: Belief) -> list[Event] | None:
         local, way = self.local[uid], []
@@ -79,7 +83,6 @@ class RoleReplay(StepTrace):
         return list(way) if _believes(local, belief) else None
 
     def _play(self, event: Event) -> None:
-        self.step += 1
         self._tell_cause(event)
         step = self.servers[event.server].play(self.local[event.server], event)
         if step is not None:
@@ -149,7 +152,7 @@ def _said(message: Message, reply: Reply) -> Iterator[tuple[str, dict[str, Any]]
                     "sender": message.proposal_id.uid,
                     "reason": "promised",
                     "promised_id": reply.promised_id,
-                    "text": f"refused {asked}: promised {reply.promised_id}",
+                    "text": f"refused {asked}: promised {number(str(reply.promised_id))}",
                 },
             )
         case Nack(), Prepare() | Accept():
