@@ -10,6 +10,7 @@ from tests.docs.documents import read
 from tests.docs.tables import rows
 
 from multipaxos.composition import NOT_PLAIN
+from multipaxos.instruments.simulation.nemesis.long_links import SimulatedBackground
 from multipaxos.instruments.simulation.stage import Stage
 
 
@@ -18,6 +19,9 @@ def test_a_write_calls_each_function_and_they_have_about_500_lines() -> None:
     stage = Stage()
     stage.perform(f"without {' '.join(NOT_PLAIN)}")
     stage.begin()
+    for server in stage.cluster.live():
+        # A real server has one, and therefore applies a link before it learns it.
+        server.replica.background = SimulatedBackground(server, lambda _: 0.0)
 
     with cProfile.Profile() as profile:
         stage.perform("propose A x")
