@@ -167,10 +167,13 @@ def test_redis_cli_keeps_a_dictionary(dictionary: LiveCluster) -> None:
 @needs_redis_tools
 def test_redis_cli_looks_for_large_keys(dictionary: LiveCluster) -> None:
     """It needs the types of keys, and their sizes."""
+    if "valkey" in redis_cli(dictionary, "--version"):
+        pytest.skip("Valkey's redis-cli needs READONLY for this; put Redis' own first on the PATH")
     redis_cli(dictionary, "SET", "large", "x" * 1000)
 
-    assert """Biggest string found '"large"' has 1000 bytes""" in redis_cli(dictionary, "--bigkeys")
-    assert """Biggest string found '"large"' has 1005 bytes""" in redis_cli(dictionary, "--memkeys")
+    for option, size in (("--bigkeys", 1000), ("--memkeys", 1005)):
+        said = redis_cli(dictionary, option).replace("'", "")  # Only older versions have these.
+        assert f'Biggest string found "large" has {size} bytes' in said
 
 
 @needs_redis_tools
