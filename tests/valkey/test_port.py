@@ -149,3 +149,17 @@ def test_new_client_is_not_passed_on_to_a_silent_primary(world: World) -> None:
 
     assert not client.transport.is_closed
     assert client.other.transport.written == b"PING\r\n"
+
+
+def test_refusal_names_the_room_even_if_that_has_just_come_back(world: World) -> None:
+    """Valkey's own error would speak of replicas."""
+    primary = world.start()
+    client, room = connect(world, primary), primary.port.gate.room
+
+    room.is_full = True
+    client.data_received(b"DEL a\r\n")
+    room.is_full = False
+    client.other.data_received(b"-NOREPLICAS Not enough good replicas to write.\r\n")
+    world.run(1)
+
+    assert client.transport.written.startswith(b"-OOM the cluster has no room")

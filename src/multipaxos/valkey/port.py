@@ -220,9 +220,9 @@ class ToValkey(End):
             # Nothing passes the gate during a script, but a client must learn of it, and kill it.
             self._client.write(data)
             return
-        if self._gate.room.is_full and NO_REPLICAS.fullmatch(data):
+        if (requests.is_full or self._gate.room.is_full) and NO_REPLICAS.fullmatch(data):
             data = NO_ROOM % b"even for a deletion" * data.count(b"\r\n")
-        elif self._gate.room.stops_scripts and READ_ONLY.fullmatch(data):
+        elif requests.stops_scripts and READ_ONLY.fullmatch(data):
             data = NO_ROOM % b"for a script's writes" * data.count(b"\r\n")
         self._gate.hold(self._deliver, data)
         self._held_bytes += len(data)

@@ -69,7 +69,8 @@ class RequestFilter:
         """Whether all commands so far are GREETINGS."""
         self.host = "127.0.0.1"
         """The client's address."""
-        self._is_full = self._stops_scripts = False
+        self.is_full = self.stops_scripts = False
+        """The state of the room when the last request was passed on."""
         self._rest = b""
         """What has arrived, and cannot be judged yet."""
         self._words_left = 0
@@ -84,7 +85,7 @@ class RequestFilter:
         """Take the bytes that were *received*, and return those to send to Valkey."""
         if self._is_broken:
             return b""
-        text, self._is_full, self._stops_scripts = self._rest + received, is_full, stops_scripts
+        text, self.is_full, self.stops_scripts = self._rest + received, is_full, stops_scripts
         passed, start, at = [], 0, self._bytes_left
         try:
             while at < len(text):
@@ -130,7 +131,7 @@ class RequestFilter:
         elif self.has_only_greeted:
             self._judge([name], is_whole=False)
         self._words_left = count - 1
-        if self._stops_scripts and name in _SCRIPTS:
+        if self.stops_scripts and name in _SCRIPTS:
             return end, _begun(count, name + b"_RO")
         return end, refusal and _begun(count, refusal)
 
@@ -144,7 +145,7 @@ class RequestFilter:
         arguments = [word.decode(errors="replace").lower() for word in words[length:]]
         if command != (b"CONFIG", b"SET"):
             reason = _why_refused(command, arguments)
-        elif not (reason := _why_not_set(arguments, is_full=self._is_full)) and not is_whole:
+        elif not (reason := _why_not_set(arguments, is_full=self.is_full)) and not is_whole:
             reason = "it is too long to be checked"
         return b"%b is refused: %b" % (b" ".join(command), reason.encode()) if reason else b""
 

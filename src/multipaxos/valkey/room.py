@@ -120,15 +120,17 @@ class Room:
         self.stops_scripts = (
             head.snapshot_cost + head.log_cost > QUOTA_SHARE_MAX * self.space.limit_bytes
         )
-        if (is_full := self.free_bytes < 0) or self.is_full:
+        is_full = self.free_bytes < 0
+        # Valkey refuses all writes only while it counts as full, so that the port explains why.
+        if self.pauses_at is not None and not is_exhausted:
+            self.pauses_at = None
+            await self._valkey.configure(ALL_WRITES)
+        if is_full or self.is_full:
             await self._refuse_growth(is_full=is_full)
         if is_exhausted and self.pauses_at is None:
             await self._valkey.configure(NO_WRITES)
             has_served = self._valkey.is_primary
             self.pauses_at = await self._valkey.offset() if has_served else self._term.head.offset
-        elif self.pauses_at is not None and not is_exhausted:
-            self.pauses_at = None
-            await self._valkey.configure(ALL_WRITES)
         if self.refusal not in (before, None):
             self._log.alert("full", f"{self.refusal}: {HOW_TO_MAKE_ROOM}")
         elif self.refusal != before:
