@@ -123,6 +123,12 @@ class Straying(Seats):
         return (state, None) if command[0] == "SHOW" else (state.set("total", 1), 1)
 
 
+class Plain(Seats):
+    """Tells its watchers only the whole state."""
+
+    changes = StateMachine.changes
+
+
 class Deployment(Cluster):
     """Three servers that begin with Seats."""
 
@@ -282,6 +288,13 @@ def test_a_server_warns_once_of_a_read_that_changes_the_state() -> None:
 
     assert [cluster.ask("SHOW a"), cluster.ask("SHOW b")] == [1, 1]
     assert sum(guard.CHANGING_READ in told for told in cluster.told) == 1
+
+
+def test_a_key_cannot_be_watched_without_changes() -> None:
+    """The watch would stay silent for ever."""
+    cluster = Cluster(uids="A", options={"state": f"{__name__}:Plain"})
+
+    assert "no method `changes`" in str(cluster.ask("MULTIPAXOS WATCH 0 0 1A"))
 
 
 @pytest.mark.uncounted
