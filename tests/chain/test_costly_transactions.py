@@ -11,6 +11,7 @@ from multipaxos.machines.pipelines import pack_transaction
 MACHINE = Pipelined(Dictionary()).of_version(8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kibibytes, appends, is_refused",
     [(0, 140, False), (0, 160, True), (128, 280, False)],

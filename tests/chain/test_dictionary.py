@@ -145,6 +145,7 @@ def test_append_refuses_to_exceed_the_size_limit() -> None:
     assert state == texts(k="x" * 80)
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @given(
     held=generators.texts, suffix=st.text(alphabet='x"\\\n\x01\x7fé😀'), spare=st.integers(-9, 9)

@@ -151,6 +151,7 @@ def test_the_size_depends_only_on_the_state(kind: str, pipelines: list[list[Comm
         assert tally == sized_state_of(tally.state)
 
 
+@pytest.mark.slow
 @given(
     st.sampled_from(["dictionary", "register"]),
     st.dictionaries(keys, st.sampled_from(["", "é", ("text", 5)]), min_size=2),

@@ -69,6 +69,7 @@ def with_tasks(size: int, version: int = 7) -> Store:
     return store
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "line, reserve",
     [
@@ -213,6 +214,7 @@ def test_a_job_queue_has_room_for_the_tasks_that_it_has_and_none_for_new_ones(
     assert not fits(whole if eighths > 4 else half, MACHINE.version)
 
 
+@pytest.mark.slow
 def test_a_group_drains_a_stream_that_has_filled_the_store() -> None:
     """It is created only then, a consumer dies, and a cache takes what it can of the reserve."""
     store, added, done = Store(), 0, list[str]()

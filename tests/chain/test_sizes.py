@@ -33,6 +33,7 @@ results = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(results)
 def test_a_result_fits_exactly_if_its_json_does(result: Result) -> None:
     """Escapes, numbers and punctuation all count."""

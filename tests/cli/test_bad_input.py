@@ -207,6 +207,7 @@ def test_servers_and_config_cannot_be_combined(config_path: Path) -> None:
     assert "leave out --servers" in result.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [
@@ -320,6 +321,7 @@ def test_a_full_output_device_is_reported(config_path: Path, command: str) -> No
     assert "Traceback" not in result.stderr
 
 
+@pytest.mark.slow
 def test_a_chosen_value_is_reported_even_if_printing_fails(
     tmp_path: Path,
 ) -> None:
@@ -373,6 +375,7 @@ def test_commands_end_quietly_when_nobody_reads() -> None:
     assert result.returncode == 141
 
 
+@pytest.mark.slow
 def test_interrupted_write_is_unknown(tmp_path: Path) -> None:
     """Ctrl+C while a command waits: exit code 130, and a sentence that says what is not known."""
     config = Config(cluster="main", servers=loopback_servers(["A"]))

@@ -249,6 +249,7 @@ def test_the_password_comes_from_a_file(register: LoopbackCluster, tmp_path: Pat
 # -- what is not known -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plan", [HANG, DROP, LOSE, resp.error("UNKNOWN the server stops")])
 def test_a_write_without_an_answer_is_unknown(register: LoopbackCluster, plan: bytes) -> None:
     """Neither success nor failure is claimed, and the sentence says what to do."""
@@ -327,6 +328,7 @@ def test_a_refused_write_is_reported_as_not_applied(
     )
 
 
+@pytest.mark.slow
 def test_errors_are_available_as_json(register: LoopbackCluster) -> None:
     """A field gives the kind of error, so programs need not parse the message."""
 

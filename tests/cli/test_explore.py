@@ -107,6 +107,7 @@ def test_the_chain_is_explored_too() -> None:
     assert "Complete: no invariant breaks within these bounds." in result.stdout
 
 
+@pytest.mark.slow
 def test_a_chain_without_bounds_is_explored_in_parts() -> None:
     """Each part is shown with its bounds; one that stopped early is not called complete."""
     result = explore("--model", "chain", "--states-max", "20")

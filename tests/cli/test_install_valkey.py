@@ -40,6 +40,7 @@ def test_valkey_gets_a_login_for_its_own_keys_only() -> None:
     assert files() == before
 
 
+@pytest.mark.slow
 def test_operators_own_settings_are_kept() -> None:
     """A valkey.conf that is in the folder already goes to the hosts."""
     run(f"setup main {THREE}")
@@ -91,6 +92,7 @@ def test_last_serving_keeper_is_not_stopped(words: str, order: str) -> None:
     assert play(words, lambda _: statuses("ABC", "ABC"), {"?w": 5})[0] == order
 
 
+@pytest.mark.slow
 def test_hosts_get_the_files_that_the_settings_name() -> None:
     """An error on a host still names the operator's own file and line."""
     run(f"setup main {THREE} {HOSTS}")
@@ -107,6 +109,7 @@ def test_hosts_get_the_files_that_the_settings_name() -> None:
     ]
 
 
+@pytest.mark.slow
 def test_a_relative_dir_hides_no_included_file() -> None:
     """The hosts would otherwise have no password."""
     run(f"setup main {THREE} {HOSTS}")

@@ -56,6 +56,7 @@ def seen(command: str, name: object, tmp_path: Path, given: bytes | None = None)
     return str(run["events"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["conform", "diagram", "lab"])
 def test_a_trace_is_read_in_any_saved_form(command: str, trace: str, tmp_path: Path) -> None:
     """Saved by an editor, compressed, or out of a pipe, which can be read once."""

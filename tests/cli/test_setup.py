@@ -108,6 +108,7 @@ def test_servers_on_one_host_get_a_warning() -> None:
     assert "share a host" in run("setup main D=10.0.0.1").stderr
 
 
+@pytest.mark.slow
 def test_all_hosts_get_what_the_operator_has_changed() -> None:
     """Old and new ones have today's users, settings and servers. Certificates stay."""
     run(f"setup main {THREE}")
@@ -198,6 +199,7 @@ def test_hosts_get_the_last_wheel_with_its_own_locked_dependencies() -> None:
     assert b"--hash=sha256:" in files()["main/D/requirements.txt"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", ["users.toml", "cluster.key", "cluster.toml", "B/server.key", "ca.crt"]
 )

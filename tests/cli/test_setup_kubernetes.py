@@ -6,6 +6,7 @@ from base64 import b64decode
 from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 from tests.cli.test_setup import files, in_a_folder, run, shake_hands  # noqa: F401 - a fixture
 from tests.docs.commands import check_command
@@ -89,6 +90,7 @@ def test_the_sidecar_runs_the_proxy_with_the_clients_files() -> None:
     assert {"name": state["name"], "mountPath": proxy["env"][0]["value"]} in proxy["volumeMounts"]
 
 
+@pytest.mark.slow
 def test_only_a_new_configuration_restarts_the_pods() -> None:
     """Users and certificates change just the Secret."""
     run(SET_UP)

@@ -37,6 +37,7 @@ def repeat(result: Result) -> list[str]:
 # -- one run ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_run_prints_its_fault_rates_and_then_its_results() -> None:
     """Then come the counts, and all of it fits a narrow screen."""
     result = simulate("--seed", "7", "--master")
@@ -52,6 +53,7 @@ def test_a_run_prints_its_fault_rates_and_then_its_results() -> None:
     assert max(map(len, lines)) <= WIDTH_MAX
 
 
+@pytest.mark.slow
 def test_a_dictionary_run_passes_conform_from_its_trace(tmp_path: Path) -> None:
     """The trace names the state machine, and how many clients it remembers."""
     trace = tmp_path / "run.ndjson"
@@ -86,6 +88,7 @@ def test_an_error_in_a_custom_state_machine_is_shown_once(options: tuple[str, ..
     assert "return (state[2], True)" in result.output
 
 
+@pytest.mark.slow
 def test_a_long_search_for_a_smaller_run_is_not_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without a terminal there is no spinner, and the search may take many minutes."""
     monkeypatch.setattr(simulate_run, "SILENT_SECONDS", 0.0)
@@ -96,6 +99,7 @@ def test_a_long_search_for_a_smaller_run_is_not_silent(monkeypatch: pytest.Monke
     assert "shrinking the run: 1 of at most 400 tries" in result.stderr
 
 
+@pytest.mark.slow
 def test_a_session_expiry_bug_is_found_and_reproduced(monkeypatch: pytest.MonkeyPatch) -> None:
     """The command that reproduces it includes the session limit and the state machine."""
     monkeypatch.setattr(simulate_run, "Shrinking", partial(Shrinking, attempts_max=20))
@@ -148,6 +152,7 @@ def test_every_storage_survives_a_cruel_run(storage: str) -> None:
     assert "No invariant broke" in result.output
 
 
+@pytest.mark.slow
 def test_a_trace_is_written_and_is_the_same_for_the_same_seed(tmp_path: Path) -> None:
     """The trace says which command makes it; the same command replaces it by the same."""
     path, other = tmp_path / "run.ndjson", tmp_path / "other.ndjson"
@@ -448,6 +453,7 @@ def test_a_campaign_is_reproducible() -> None:
     assert table() == table()
 
 
+@pytest.mark.slow
 def test_options_hold_in_every_run_of_a_campaign() -> None:
     """A value fixed on the command line is not varied."""
     result = simulate(
@@ -463,6 +469,7 @@ def test_options_hold_in_every_run_of_a_campaign() -> None:
     assert "master, 3" not in result.output
 
 
+@pytest.mark.slow
 def test_a_large_campaign_fails_without_full_coverage(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many runs without a takeover have tested too little: exit code 1."""
     monkeypatch.setattr(
@@ -575,6 +582,7 @@ def test_missing_dask_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "install multipaxos[campaign]" in result.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("state", ["register", "dictionary"])
 def test_a_run_says_when_its_focus_gets_no_redis_clients(state: str) -> None:
     """Otherwise it would seem to have tested the service."""

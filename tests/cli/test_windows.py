@@ -95,6 +95,7 @@ def test_an_endless_solution_is_stopped(tmp_path: Path) -> None:
     assert "does not terminate" in (tmp_path / "verdict.json").read_text()
 
 
+@pytest.mark.slow
 def test_a_client_notices_a_closed_connection(tmp_path: Path) -> None:
     """It looks with select where there is no poll."""
     code = """

@@ -494,6 +494,7 @@ def test_pydantic_checks_its_own_constraints(store: Value) -> None:
     assert store.get_prefix("") == {"accounts/a": '{"Balance":1}'}
 
 
+@pytest.mark.slow
 def test_a_loser_learns_why_it_got_no_turn(store: Value, cluster: SocketCluster) -> None:
     """Its user may only read the key that others keep writing."""
     ticks, wins, execute = iter(range(10**6)), iter(range(10**6)), store.execute

@@ -327,6 +327,7 @@ def test_each_call_keeps_its_own_timeout() -> None:
     run(main, timeout_seconds=600)
 
 
+@pytest.mark.slow
 @WAYS
 def test_each_coalesced_caller_gets_its_own_error(way: str) -> None:
     """If nobody can be reached, certainly nothing was done, and each caller knows that."""

@@ -205,6 +205,7 @@ def test_members_and_rules_can_be_read_and_changed(value: Value) -> None:
     assert value.rules()["sessions_max"] == 300
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("force", [False, True])
 def test_a_second_change_is_refused_until_the_first_is_over(value: Value, force: bool) -> None:
     """Together they could leave fewer voters than either operator meant. Rules still change."""
@@ -257,6 +258,7 @@ def test_force_skips_the_quorum_check(cluster: SocketCluster, value: Value) -> N
     assert [member.uid for member in value.members()] == ["a", "c"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["newborn", "behind"])
 def test_member_that_cannot_vote_does_not_count(
     cluster: SocketCluster, value: Value, fault: str

@@ -34,6 +34,7 @@ ENDPOINTS = [("127.0.0.1", port) for port in (7001, 7002, 7003)]
 ADDRESSES = [f"{host}:{port}" for host, port in ENDPOINTS]
 
 
+@pytest.mark.slow
 def test_import_is_cheap() -> None:
     """To import the package loads next to nothing; to use the client library loads no Twisted."""
     program = (

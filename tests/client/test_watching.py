@@ -94,6 +94,7 @@ def test_an_unchanged_value_is_not_reported(scene: Scene) -> None:
     assert [scene.next().link, scene.next().link] == [1, 3]
 
 
+@pytest.mark.slow
 def test_an_idle_watch_stays_on_its_server(scene: Scene) -> None:
     """Heartbeats keep it there for hours."""
     scene.clock.plan(7200, lambda: scene.set("x"))

@@ -77,6 +77,7 @@ def test_a_command_works_on_a_large_collection(lines: tuple[str, ...], size: int
         ), line
 
 
+@pytest.mark.slow
 def test_a_request_holds_100_000_small_writes() -> None:
     """That is so in a script too, whose writes count a little more."""
     for line in large.SMALL_WRITES:
@@ -87,6 +88,7 @@ def test_a_request_holds_100_000_small_writes() -> None:
         assert wanted * (keys.spent / count + WRITE_WORK) <= WORK_MAX, line
 
 
+@pytest.mark.slow
 def test_a_short_transaction_may_work_as_long_as_a_long_one() -> None:
     """Version 8 refused these, unless their key was long."""
     each = [("ZINCRBY", "z", str(number), f"{number * 7919 % 3001}") for number in range(3000)]

@@ -177,6 +177,7 @@ def test_version_6_copies_for_free_as_its_release_does(monkeypatch: pytest.Monke
         assert (result == (0, *[1] * 120)) if is_done else isinstance(result, Failure)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("byte", [b"x", b"\xff"])
 def test_the_largest_element_can_be_moved_next_to_another(byte: bytes) -> None:
     """No charge may leave it stuck in its queue."""

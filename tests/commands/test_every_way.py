@@ -323,6 +323,7 @@ def test_nobody_sees_a_shorter_time_to_live_before_a_script_has_acted_on_it(
     assert all(read >= left for left, done in seen if done)
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
     "name", [name for name, one in SERVED.items() if one.tells_time and name not in ON_STREAMS]

@@ -124,6 +124,7 @@ def test_one_command_adds_tens_of_thousands_of_elements() -> None:
     assert (added, count) == (1, pytest.approx(30_000, rel=0.02))
 
 
+@pytest.mark.slow
 def test_a_year_of_daily_keys_is_counted_together() -> None:
     """Sparse keys cost the most."""
     days = [f"day{number}" for number in range(365)]

@@ -66,6 +66,7 @@ def run(state: Entries, *lines: str, time: int = 0) -> tuple[Entries, tuple[Any,
     return MACHINE.at(time).apply_all(state, [tuple(line.split()) for line in lines])
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("line", CHANGES)
 def test_a_change_among_many_touches_a_few_pages(line: str) -> None:
@@ -268,6 +269,7 @@ def test_storages_keep_collections(
     assert run(save.state.snapshot.value, "HGET set 7", "HGET hash 7")[1] == ("y", "x")
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("last", ["SET a 1", "FLUSHDB"])
 @pytest.mark.parametrize("saves_more", [0, 3, 20])

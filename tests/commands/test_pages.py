@@ -235,6 +235,7 @@ def test_undo_takes_back_pages() -> None:
     assert (keys.growth, keys.finish()) == (0, changed(state, lambda same: same.move(key, key)))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("small_pages")
 def test_commands_that_share_their_trees_do_what_they_do_alone() -> None:
     """So it is if one fails, or if a collection with an expiry becomes empty in between."""

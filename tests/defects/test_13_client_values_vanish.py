@@ -39,6 +39,7 @@ def test_a_value_that_comes_while_another_is_pending_waits_its_turn(
         assert cluster.values("A") == values
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 @BOTH
 def test_of_conflicting_values_none_is_lost(strategies: tuple[str, ...], seed: int) -> None:

@@ -83,6 +83,7 @@ def test_a_command_takes_very_many_arguments(cluster: Cluster, front: Front) -> 
         assert "send it in parts" in client.ask(name, *words[:20_000])
 
 
+@pytest.mark.slow
 def test_an_older_chain_keeps_its_limits() -> None:
     """Its other servers may run the older release, and must refuse the same commands."""
     client = Cluster(uids="A", version=7).connect()
@@ -92,6 +93,7 @@ def test_an_older_chain_keeps_its_limits() -> None:
     assert "too many elements" in client.ask("SADD", "s", *range(MANY))
 
 
+@pytest.mark.slow
 def test_a_small_memory_lowers_the_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """Such a request is skipped as it arrives, and the error says what would help."""
     monkeypatch.setattr(actions, "memory_bytes", lambda: 96 * 2**20)

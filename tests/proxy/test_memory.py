@@ -225,6 +225,7 @@ def test_a_reply_that_has_given_way_is_not_made_again(
     assert (client.read(), cluster.ask("LLEN q")) == ([f"-UNKNOWN {RESULT_LOST}"] * 2, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("storage", ["log", "sqlite", "json"])
 def test_replies_survive_a_snapshot_in_parts_and_a_restart(

@@ -108,6 +108,7 @@ def test_a_proxy_counts_its_own_clients_and_keeps_its_run_id(
     assert counts(client).keys() == {"incr", "info", "subscribe"}
 
 
+@pytest.mark.slow
 def test_refusals_are_logged_with_the_command_and_the_user(place: Place) -> None:
     """The log shows no argument, and no other kind of error."""
     client = place.connect()

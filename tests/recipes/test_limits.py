@@ -123,6 +123,7 @@ def test_many_locks_of_one_program_share_their_renewals(stage: Stage) -> None:
     assert stage.call("DBSIZE") == 50
 
 
+@pytest.mark.slow
 def test_a_call_waits_behind_a_crowd_for_as_long_as_the_cluster_answers(stage: Stage) -> None:
     """That is much longer than the timeout of the store."""
     program, began = stage.program(), stage.now

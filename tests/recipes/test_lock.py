@@ -523,6 +523,7 @@ def test_brief_attempts_add_up_to_free_the_lock_of_a_dead_older_holder(stage: St
     assert attempt(stage, 0)
 
 
+@pytest.mark.slow
 def test_the_pace_of_an_older_holders_renewals_shows_a_longer_lease(stage: Stage) -> None:
     """Here it is 200 seconds, and the holder is cut off after its first renewal."""
     record = partial(LockRecord, token=7, owner="old:1")

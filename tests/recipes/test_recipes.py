@@ -488,6 +488,7 @@ def test_giving_up_outlasts_an_outage(stage: Stage) -> None:
     assert (run(queue.length), run(queue.take).number) == (1, returned.number)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "key, method_of",
     [

@@ -100,6 +100,7 @@ def test_a_bad_argument_is_named(
     assert store.size() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "make",
     [

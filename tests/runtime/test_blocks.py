@@ -112,6 +112,7 @@ def test_the_log_grows_with_the_data_and_not_with_time(
     assert reloaded(tmp_path) == state
 
 
+@pytest.mark.slow
 def test_garbage_is_collected_across_restarts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

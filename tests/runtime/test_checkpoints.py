@@ -95,6 +95,7 @@ def test_a_change_of_members_or_rules_needs_no_checkpoint(tmp_path: Path) -> Non
         assert (state.snapshot.value["k"] == "\0") == (count == 3)
 
 
+@pytest.mark.slow
 def test_large_values_are_not_written_a_second_time_at_once(tmp_path: Path) -> None:
     """A value that is larger than all that a checkpoint waits for must not double its own save."""
     links = [put("k", str(n) * 2**20, sequence=n + 1) for n in range(9)]
@@ -254,6 +255,7 @@ def test_any_sequence_of_events_loads_as_it_was_saved(
     assert list(found.snapshot.sessions) == list(state.snapshot.sessions)
 
 
+@pytest.mark.slow
 def test_many_small_values_in_one_command_trigger_checkpoints(tmp_path: Path) -> None:
     """Otherwise all servers would write megabytes at the same link."""
     texts = [[f"k{place}-{n}", "v" * 100] for n in range(60) for place in range(400)]

@@ -379,6 +379,7 @@ def test_the_loop_does_not_count_all_of_a_reply_with_many_lists() -> None:
     assert resp.estimated_length(entries[:9]) == resp.characters_of(entries[:9])
 
 
+@pytest.mark.slow
 def test_a_reply_of_many_long_lists_is_estimated_from_few_items() -> None:
     """Counting each entry that XREAD finds in 100 long streams would stall for seconds."""
     entries = tuple((f"1-{number:05}", ("field", "value")) for number in range(10_000))

@@ -157,6 +157,7 @@ def test_requests_of_a_connection_run_one_at_a_time() -> None:
     assert transport.take() == b"+OK\r\n+PONG\r\n"
 
 
+@pytest.mark.slow
 def test_immediate_answers_do_not_recurse_in_a_long_pipeline() -> None:
     """A server that answers at once serves thousands of waiting requests without recursion."""
     service = HeldServer()

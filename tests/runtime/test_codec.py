@@ -239,6 +239,7 @@ def test_links_survive_the_round_trip(link: Link) -> None:
     assert codec.decode_link(codec.encode_link(link)) == link
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @settings(max_examples=50)
 @given(generators.states)

@@ -234,6 +234,7 @@ def is_ready(cluster: SimulatedCluster, uid: str) -> bool:
     return why(cluster, uid) is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("master", [False, True])
 @pytest.mark.parametrize("servers", ["ABC", "ABCDE"])
 def test_a_server_that_is_cut_off_says_so_within_seconds(servers: str, master: bool) -> None:
@@ -255,6 +256,7 @@ def test_a_server_that_is_cut_off_says_so_within_seconds(servers: str, master: b
     assert cluster.run_until(partial(is_ready, cluster, "A"), limit_seconds=2.0)
 
 
+@pytest.mark.slow
 def test_an_idle_cluster_is_ready_all_the_time() -> None:
     """Silence is no sign of trouble, and neither is a lost datagram here and there."""
     cluster = watched_cluster(loss=0.02)

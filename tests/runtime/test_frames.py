@@ -14,6 +14,7 @@ from multipaxos.runtime.peers.frames import (
 )
 
 
+@pytest.mark.slow
 @given(st.lists(st.binary(max_size=20), max_size=5), st.data())
 def test_messages_survive_any_split_of_the_stream(
     messages: list[bytes], data: st.DataObject
@@ -53,6 +54,7 @@ def test_a_frame_that_is_too_long_is_refused_when_it_is_announced(length: int) -
         reader.next_message()
 
 
+@pytest.mark.slow
 def test_the_longest_message_is_read() -> None:
     """It has 64 MiB, and reading it must not stall the server."""
     message = bytes(FRAME_BYTES_MAX)

@@ -232,6 +232,7 @@ def test_a_history_of_large_links_is_short(tmp_path: Path, monkeypatch: pytest.M
     assert reloaded(tmp_path) == state
 
 
+@pytest.mark.slow
 def test_the_write_ahead_log_is_bounded(tmp_path: Path) -> None:
     """SQLite checkpoints it regularly, and truncates it after a large save."""
     log = tmp_path / "A.sqlite3-wal"

@@ -118,6 +118,7 @@ def test_a_log_cut_at_any_byte_gives_its_whole_saves_or_is_refused(zeros: int) -
             loaded(holding(text, lock=log.lock))
 
 
+@pytest.mark.slow
 def test_an_incomplete_last_save_is_ignored() -> None:
     """Sectors reach the disk in any order: the start, the middle or a single byte may be lost."""
     log = Written()

@@ -117,6 +117,7 @@ def test_a_copy_is_caught_exactly_if_a_live_peer_has_heard_of_a_later_save(
     assert verdicts == {False, True}
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @STACKS
 @pytest.mark.parametrize("cut", Cut)

@@ -114,6 +114,7 @@ def test_the_first_logs_open(tmp_path: Path) -> None:
             assert log.history(100)[-1].number == state.instance - 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("file", ["A.state", "B.sqlite3", "old.backup"])
 @pytest.mark.parametrize("commit, database", [("8e1856b0", 0), ("19d17d22", 15)])
 def test_the_first_collections_and_databases_open(

@@ -297,6 +297,7 @@ def test_a_key_cannot_be_watched_without_changes() -> None:
     assert "no method `changes`" in str(cluster.ask("MULTIPAXOS WATCH 0 0 1A"))
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
     "words, fails, said",

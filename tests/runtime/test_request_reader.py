@@ -97,6 +97,7 @@ def test_requests_are_read_however_they_are_cut(
     assert len(reader) == 0
 
 
+@pytest.mark.slow
 @given(
     runs=st.lists(st.tuples(VALUES, st.integers(1, 400)), min_size=1, max_size=5),
     garbage=GARBAGE,
@@ -162,6 +163,7 @@ def test_malformed_requests_get_the_errors_of_redis(stream: bytes, error: str) -
     assert read_all(RequestReader(), stream) == [f"Protocol error: {error}"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "stream",
     [

@@ -58,6 +58,7 @@ def test_bytes_are_one_value_by_whatever_way_they_come(
     assert ask("CAS", KEY, DATA, "new") == b"OK"
 
 
+@pytest.mark.slow
 def test_a_binary_value_may_be_as_long_as_a_text(cluster: Cluster) -> None:
     """The limit counts its bytes."""
     ask, longest = asking(cluster), b"\xff" * cluster.servers["A"].value_bytes_max

@@ -14,6 +14,7 @@ from multipaxos.machines.keyspace.quota import sized_state_of
 from multipaxos.machines.workspace import Workspace
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 1, 16, 17, 500, 5000])
 def test_exactly_the_changed_keys_are_found(size: int) -> None:
     """Whatever shape the tree has, and although values look like keys."""

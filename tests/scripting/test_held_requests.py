@@ -130,6 +130,7 @@ def test_only_so_many_may_wait_for_free(monkeypatch: pytest.MonkeyPatch) -> None
     assert len(cluster.servers[cluster.master].replica.queue) == 5 + 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
 def test_nobody_is_forgotten_however_many_pass(route: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """More clients wait than the chain remembers, and as many others pass them."""

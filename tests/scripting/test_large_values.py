@@ -91,6 +91,7 @@ def test_long_json_means_the_same(item: str, monkeypatch: pytest.MonkeyPatch) ->
     assert Host().run(script) == usual
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_json_is_read_and_counted_wherever_its_pieces_end(
     seed: int, monkeypatch: pytest.MonkeyPatch

@@ -65,6 +65,7 @@ def test_a_library_returns_what_it_does_in_redis(expression: str, reply: Any) ->
     assert reply_to(f"return {expression}") == reply
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
     "script, words",

@@ -46,6 +46,7 @@ RUNAWAYS = (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("script", RUNAWAYS)
 def test_a_runaway_script_is_stopped(script: str) -> None:

@@ -36,6 +36,7 @@ def test_a_release_does_not_repeat_a_scripts_other_writes(monkeypatch: pytest.Mo
     assert "INCR" not in applied
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("database", [0, 3])
 def test_the_notifications_are_those_of_a_whole_replay(database: int) -> None:
     """The script may also change a lock's tickets, its counter and its key."""

@@ -294,6 +294,7 @@ WRITES = (
 LOOKS = ("LRANGE {} 0 -1", "SMEMBERS {}", "HGETALL {}")
 
 
+@pytest.mark.slow
 def test_joined_writes_have_the_effect_of_single_ones(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

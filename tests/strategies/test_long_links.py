@@ -180,6 +180,7 @@ def test_a_server_catches_up_through_long_links() -> None:
     assert slow.values() == {"2"}
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(2))
 def test_random_runs_with_long_links_keep_all_invariants(seed: int) -> None:

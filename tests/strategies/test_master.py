@@ -692,6 +692,7 @@ def test_a_master_that_restarts_is_master_again_soon() -> None:
     assert cluster.run_until(lambda: cluster.trusting() == [master], limit_seconds=1.0)
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(3))
 def test_a_cut_off_master_stops_trusting_before_another_begins(seed: int) -> None:

@@ -436,6 +436,7 @@ def test_a_sort_waits_for_the_keys_that_it_does_not_name() -> None:
     assert result_of(read) == ("10",)
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize(
     "strategies",

@@ -77,6 +77,7 @@ def test_reads_find_the_newest_chosen_value(seed: int, faults: str) -> None:
     assert seen["while saving"]
 
 
+@pytest.mark.slow
 def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
     """Heartbeats and scans look at the state during a save, and rely on the changes before it."""
     seen = Counter[str]()
@@ -107,6 +108,7 @@ def test_changes_are_reported_as_soon_as_the_state_shows_them() -> None:
     assert not seen["twice"]
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 def test_a_master_that_ignores_the_keys_in_flight_is_caught(
     monkeypatch: pytest.MonkeyPatch,

@@ -680,6 +680,7 @@ def voters(cluster: SimulatedCluster) -> set[str]:
     return {"".join(s.replica.voters) for s in cluster.live() if s.replica.is_member}
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("strategies", [PLAIN, MASTER], ids=["plain", "master"])
 def test_a_cluster_grows_from_one_to_five_and_shrinks_to_three(strategies: tuple[str, ...]) -> None:
@@ -775,6 +776,7 @@ def test_a_late_server_delays_the_founding() -> None:
     assert len({server.replica.founding for server in cluster.live()}) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.uncounted
 @pytest.mark.parametrize("seed", range(20))
 def test_a_founder_that_loses_its_memory_in_the_middle_does_not_spoil_the_chain(seed: int) -> None:

@@ -51,6 +51,7 @@ def test_each_write_gets_one_line_by_every_way(site: Site, way: str) -> None:
     assert "hunter2" not in (site.directory / "audit.jsonl").read_text()
 
 
+@pytest.mark.slow
 def test_repeated_writes_get_a_line_each(site: Site) -> None:
     """In a pipeline, in a transaction, and in a script, whose writes may travel as one."""
     ann, push = site.log_in("ann"), ("RPUSH", "q", "x")
@@ -215,6 +216,7 @@ def test_a_server_does_not_start_without_its_audit_log(tmp_path: Path) -> None:
         Site(tmp_path, USERS, 'audit_file = "missing/audit.jsonl"')
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "way, act",
     [

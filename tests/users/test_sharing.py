@@ -74,6 +74,7 @@ class Hosts(Cluster):
         return self.connect().ask_all(("AUTH", "admin", "pw"), command)[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("storage", ["log", "sqlite", "json"])
 def test_a_file_at_one_server_revokes_a_user_everywhere(tmp_path: Path, storage: str) -> None:
     """Open connections end. A server with the old file knows better after a restart, too."""

@@ -130,6 +130,7 @@ def test_a_server_that_stays_cut_off_disconnects(cluster: Cluster) -> None:
     assert [one.transport.is_open() for one in subscribers] == [True, False, True]
 
 
+@pytest.mark.slow
 def test_subscribing_costs_no_link_and_no_request(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -549,6 +549,7 @@ def test_under_faults_each_element_is_taken_once_or_stays(tmp_path: Path, seed: 
         check_under_faults(cluster, Random(seed), 60)
 
 
+@pytest.mark.slow
 def test_the_traces_of_such_a_run_are_linearizable(tmp_path: Path) -> None:
     """They have two commands under the id of each pop that was withdrawn."""
     with Cluster(tmp_path, seed=2, is_traced=True) as cluster:

@@ -281,6 +281,7 @@ def test_a_slow_script_stays_valid_while_renewals_pass_it(cluster: Cluster, key:
     assert mine.replies[-1] == ["free"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_written", [False, True])
 @pytest.mark.parametrize("keys_at_once", [1, 20])
 def test_a_watch_outlasts_the_history_of_all_other_keys(
@@ -344,6 +345,7 @@ def test_a_watch_through_a_proxy_survives_a_failover(cluster: Cluster, is_writte
     assert claimed_by(mine) == (None if is_written else ["OK"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version, has_script", [(2, False), (7, False), (7, True)])
 @pytest.mark.parametrize(
     "writes, verdict", [("SET other 1", ["OK"]), ("SET guard x; SET guard free", None)]
