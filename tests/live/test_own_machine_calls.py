@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from tests.live.cluster import WAIT_SECONDS_MAX
-from tests.runtime.test_own_machine import Seats
+from tests.runtime.test_own_machine import Plain, Seats
 
 from multipaxos import (
     BlockingReplicatedValue,
@@ -16,7 +16,6 @@ from multipaxos import (
     Config,
     ReplicatedDict,
     ReplicatedValue,
-    StateMachine,
     connect,
     recipes,
 )
@@ -34,12 +33,6 @@ CALLS = {
     "transaction": ({}, ("BOOK", "1A", "5")),
     "size": (),
 }
-
-
-class Plain(Seats):
-    """Tells its watchers only the whole state."""
-
-    changes = StateMachine.changes
 
 
 @pytest.fixture(scope="module", params=["embedded", "client"])

@@ -121,7 +121,7 @@ class Room:
             head.snapshot_cost + head.log_cost > QUOTA_SHARE_MAX * self.space.limit_bytes
         )
         is_full = self.free_bytes < 0
-        # Valkey refuses all writes only while it counts as full, so that the port explains why.
+        # Allow writes before `is_full` is cleared: the port needs it to explain a refusal.
         if self.pauses_at is not None and not is_exhausted:
             self.pauses_at = None
             await self._valkey.configure(ALL_WRITES)
