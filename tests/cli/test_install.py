@@ -16,10 +16,10 @@ import yaml
 from click.testing import Result
 from tests.cli.test_setup import THREE, files, in_a_folder, run  # noqa: F401 - a fixture
 
-from multipaxos.cli import certificates
 from multipaxos.cli.deployment import checks, install
 from multipaxos.cli.statuses import Found
 from multipaxos.client import NotReachableError
+from multipaxos.configuration import certificates
 from multipaxos.machines.versions.earlier import NEWEST_VERSION
 from multipaxos.runtime.node.operator_log import release
 

@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Self
 
 from multipaxos.chain.succession import Successor
-from multipaxos.cli.certificates import Pair, hosts_of, issue, why_untrusted
 from multipaxos.cli.deployment import kubernetes, plan, valkey
 from multipaxos.cli.deployment.config import DERIVED, Servers, for_servers, listing
 from multipaxos.cli.deployment.proxies import (
@@ -33,6 +32,7 @@ from multipaxos.client import chain_record
 from multipaxos.configuration import former_servers
 from multipaxos.configuration.address import Address
 from multipaxos.configuration.advice import quoted
+from multipaxos.configuration.certificates import Pair, hosts_of, issue, why_untrusted
 from multipaxos.configuration.cluster_key import read_keys
 from multipaxos.configuration.config import Config, load_config, read_config
 from multipaxos.configuration.pem import read_certificates, read_pair

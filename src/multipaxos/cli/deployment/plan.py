@@ -9,11 +9,11 @@ from string import Template
 from typing import TypeAlias
 from zipfile import BadZipFile, ZipFile
 
-from multipaxos.cli.certificates import make_ca
 from multipaxos.cli.deployment.proxies import ProxyHost
 from multipaxos.cli.entry import BadInputError
 from multipaxos.cli.parameters import CONFIG_VARIABLE, must_be
 from multipaxos.configuration import cluster_key, users
+from multipaxos.configuration.certificates import make_ca
 from multipaxos.configuration.config import ServerConfig, tables_of
 from multipaxos.configuration.password_hash import hash_password, make_password
 from multipaxos.configuration.user_editions import stamped

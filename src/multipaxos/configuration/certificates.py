@@ -18,6 +18,8 @@ SERVER_DAYS = 820
 """Apple's systems refuse a server's certificate that lasts longer than 825 days."""
 
 CLOCK_MARGIN = timedelta(days=1)
+ALWAYS = datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
+"""The dates of a certificate that does not expire (RFC 5280, 4.1.2.5)."""
 
 
 class Pair(NamedTuple):
@@ -29,7 +31,18 @@ class Pair(NamedTuple):
 
 def make_ca(cluster: str) -> Pair:
     """Return a new CA for *cluster*."""
-    key, name = ec.generate_private_key(ec.SECP256R1()), _name(f"multipaxos CA of {cluster}")
+    return _ca(cluster, ec.generate_private_key(ec.SECP256R1()), days=CA_DAYS)
+
+
+def derive_ca(cluster: str, seed: bytes) -> Pair:
+    """Return a CA that does not expire. Whoever knows the random *seed* gets the same CA."""
+    # A number of 31 bytes is below the order of the curve.
+    key = ec.derive_private_key(int.from_bytes(seed[:31]) + 1, ec.SECP256R1())
+    return _ca(cluster, key, days=None)
+
+
+def _ca(cluster: str, key: ec.EllipticCurvePrivateKey, *, days: int | None) -> Pair:
+    name = _name(f"multipaxos CA of {cluster}")
     usage = x509.KeyUsage(
         key_cert_sign=True,
         crl_sign=True,
@@ -42,7 +55,7 @@ def make_ca(cluster: str) -> Pair:
         decipher_only=False,
     )
     draft = (
-        _draft(name, key, days=CA_DAYS)
+        _draft(name, key, days=days)
         .issuer_name(name)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(usage, critical=True)
@@ -50,7 +63,7 @@ def make_ca(cluster: str) -> Pair:
     return _pair(draft.sign(key, hashes.SHA256()), key)
 
 
-def issue(ca: Pair, uid: str, hosts: Sequence[str]) -> Pair:
+def issue(ca: Pair, uid: str, hosts: Sequence[str], *, expires: bool = True) -> Pair:
     """Return a certificate for the server *uid* at *hosts*. Raises ValueError if *ca* is unfit."""
     ca_certificate = x509.load_pem_x509_certificate(ca.certificate)
     ca_key = serialization.load_pem_private_key(ca.key, password=None)
@@ -65,7 +78,7 @@ def issue(ca: Pair, uid: str, hosts: Sequence[str]) -> Pair:
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     names = dict.fromkeys(map(_host_name, hosts))
     draft = (
-        _draft(_name(f"multipaxos server {uid}"), key, days=SERVER_DAYS)
+        _draft(_name(f"multipaxos server {uid}"), key, days=SERVER_DAYS if expires else None)
         .issuer_name(ca_certificate.subject)
         .add_extension(issuer, critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
@@ -99,15 +112,16 @@ def why_untrusted(certificate: Path, key: Path, *, ca: Path, host: str) -> str |
 
 
 def _draft(
-    name: x509.Name, key: ec.EllipticCurvePrivateKey, *, days: int
+    name: x509.Name, key: ec.EllipticCurvePrivateKey, *, days: int | None
 ) -> x509.CertificateBuilder:
     now, public = datetime.now(UTC), key.public_key()
+    begins, ends = ALWAYS if days is None else (now - CLOCK_MARGIN, now + timedelta(days=days))
     return x509.CertificateBuilder(
         subject_name=name,
         public_key=public,
         serial_number=x509.random_serial_number(),
-        not_valid_before=now - CLOCK_MARGIN,
-        not_valid_after=now + timedelta(days=days),
+        not_valid_before=begins,
+        not_valid_after=ends,
     ).add_extension(x509.SubjectKeyIdentifier.from_public_key(public), critical=False)
 
 
