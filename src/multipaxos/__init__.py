@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from multipaxos.configuration.config import Config, ConfigError
     from multipaxos.embedding import BlockingReplicatedValue, NotRunningError, ReplicatedValue
     from multipaxos.errors import MultipaxosError
+    from multipaxos.joining.stores import join, join_async
     from multipaxos.machines.state_machine import CommandForm, Failure, StateMachine
     from multipaxos.runtime.ports import NotStartedError, StorageError
 
@@ -80,6 +81,8 @@ __all__ = [
     "Version",
     "connect",
     "connect_async",
+    "join",
+    "join_async",
 ]
 
 find_moved_modules()
@@ -96,6 +99,8 @@ _HOMES = dict.fromkeys(__all__, "multipaxos.client") | {
     "MultipaxosError": "multipaxos.errors",
     "ReplicatedValue": "multipaxos.embedding",
     "StateMachine": "multipaxos.machines.state_machine",
+    "join": "multipaxos.joining.stores",
+    "join_async": "multipaxos.joining.stores",
 }
 """The module that defines each name."""
 

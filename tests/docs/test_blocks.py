@@ -27,6 +27,7 @@ from multipaxos.configuration.config import load_config
 from multipaxos.configuration.users import parse_users
 from multipaxos.instruments.attack.cluster import init_line
 from multipaxos.instruments.attack.protocol import Message, notice_in
+from multipaxos.joining.settings import VARIABLES
 from multipaxos.patroni.section import read_section
 from multipaxos.runtime import codec
 from multipaxos.runtime.storage.backup_file import BackupReader
@@ -107,6 +108,25 @@ def check_patroni(block: Block, _directory: Path) -> None:
     assert read_section({**settings["multipaxos"], "name": settings["name"]}).directory
 
 
+def check_compose(block: Block, _directory: Path) -> None:
+    """Find a service for each voter, with its name and a volume for its directory."""
+    services = yaml.safe_load(block.text)["services"]
+    variables = services["extra"]["environment"]
+    for voter in variables[VARIABLES["peers"]].split(", "):
+        assert services[voter]["hostname"] == voter
+        assert services[voter]["volumes"][0].endswith(f":{variables[VARIABLES['directory']]}")
+
+
+def check_stateful_set(block: Block, _directory: Path) -> None:
+    """Find the pods' names on the list of voters, and the directory on their volume."""
+    service, pods = yaml.safe_load_all(block.text)
+    (container,) = pods["spec"]["template"]["spec"]["containers"]
+    variables = {each["name"]: each.get("value") for each in container["env"]}
+    name, domain = pods["metadata"]["name"], service["metadata"]["name"]
+    assert variables[VARIABLES["peers"]] == ", ".join(f"{name}-{n}.{domain}" for n in range(3))
+    assert variables[VARIABLES["directory"]].startswith(container["volumeMounts"][0]["mountPath"])
+
+
 def check_shown(_block: Block, _directory: Path) -> None:
     """Leave it to test_generated_blocks_match_the_code, which can rewrite it."""
 
@@ -177,6 +197,8 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "toml pyproject": check_pyproject,
     "yaml prometheus": check_prometheus,
     "yaml patroni": check_patroni,
+    "yaml compose": check_compose,
+    "yaml kubernetes": check_stateful_set,
     "json datagram": check_datagram,
     "json snapshot": check_snapshot,
     "json state": check_votes_and_snapshot,
@@ -194,6 +216,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "console live": check_live,
     "console course": check_here,  # tests/attack runs it, after the starter is written.
     "console hall": check_shown,  # tests/live/test_objects.py runs it.
+    "console join": check_shown,  # tests/live/test_join_guide.py runs it.
     "console shell": check_elsewhere,
 }
 """Whatever is not in here must not be in a document."""
@@ -212,6 +235,7 @@ def test_a_block_shows_what_is_so(block: Block, tmp_path: Path) -> None:
 def importable(files: dict[str, str], directory: Path) -> Iterator[None]:
     """Write the *files* that a reader has saved into *directory*, where Python finds them."""
     for name, text in files.items():
+        (directory / name).parent.mkdir(exist_ok=True)
         (directory / name).write_text(text, encoding="utf-8")
     with pytest.MonkeyPatch.context() as patch:
         patch.syspath_prepend(directory)

@@ -82,7 +82,7 @@ class Connecting:
 
 class AsyncValue(BaseValue, AsyncMethods):
     """
-    The asyncio version of the client :class:`multipaxos.Value`. Use it from one event loop only.
+    The asyncio version of the client :class:`multipaxos.Value`. Use it in one loop at a time.
 
     If a task is cancelled during a call, that call may or may not take effect.
     """

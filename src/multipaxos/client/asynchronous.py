@@ -37,7 +37,7 @@ async def at_most(seconds: float, work: Awaitable[A]) -> A | None:
 
 
 class AsyncShell(Shell):
-    """A client's network I/O layer for asyncio. Use it from one event loop only."""
+    """A client's network I/O layer for asyncio. Use it from one event loop at a time."""
 
     def __init__(self, connect: ConnectStreams) -> None:
         """Start without a connection."""
@@ -65,10 +65,16 @@ class AsyncShell(Shell):
 
     @override
     def is_open(self) -> bool:
+        self._follow_loop()
         if self._connection is None:
             return False
         reader, writer = self._connection
         return not (reader.at_eof() or writer.is_closing())
+
+    @override
+    async def pause(self, seconds: float) -> None:
+        self._follow_loop()
+        await super().pause(seconds)
 
     @override
     def new_event(self) -> asyncio.Event:
@@ -80,7 +86,7 @@ class AsyncShell(Shell):
 
     @override
     async def _dial(self, server: Endpoint, seconds: float) -> Streams:
-        self._loop = asyncio.get_running_loop()
+        self._follow_loop()
         async with asyncio.timeout(seconds):
             return await self._connect(server)
 
@@ -100,9 +106,17 @@ class AsyncShell(Shell):
     @override
     def _hang_up(self, connection: Streams) -> None:
         _, writer = connection
-        if writer.get_extra_info("ssl_object") is None:
-            writer.close()
-        else:
-            # Abort instead of closing. A clean TLS shutdown waits for the server's reply, and the
-            # event loop may end before that reply arrives.
-            writer.transport.abort()
+        with suppress(RuntimeError):  # Its loop is closed. The garbage collector closes the socket.
+            if writer.get_extra_info("ssl_object") is None:
+                writer.close()
+            else:
+                # Abort instead of closing. A clean TLS shutdown waits for the server's reply, and
+                # the event loop may end before that reply arrives.
+                writer.transport.abort()
+
+    def _follow_loop(self) -> None:
+        """Drop what belongs to an earlier event loop, as when each test has a loop of its own."""
+        before, self._loop = self._loop, asyncio.get_running_loop()
+        if before not in (None, self._loop) and not self._closed.is_set():
+            self.disconnect()
+            self._closed = self.new_event()

@@ -35,6 +35,8 @@ class BaseValue:
     """The base class of :class:`Value` and :class:`AsyncValue`."""
 
     _coalescer_type: ClassVar[type[Coalescer[Any]]]
+    _is_joined = False
+    """Whether ``join`` made this store. Its recipes then send nothing before their first use."""
 
     def __init__(self, lanes: Pool, *, timeout_seconds: float) -> None:
         """

@@ -47,6 +47,7 @@ class ChainRecord:
         endpoints: Iterable[tuple[str, int]],
         *,
         listed: Iterable[tuple[str, int]] | None = None,
+        writes_beside: bool = False,
     ) -> None:
         """
         Read the record for the configuration file *config_path*.
@@ -56,6 +57,8 @@ class ChainRecord:
         The configuration has the *listed* addresses, by default the *endpoints*. If it has none of
         the endpoints, they may belong to another cluster. In that case the configuration's record
         is still read, but updates go to a separate file for these endpoints.
+
+        Updates go to the user's state directory, or with *writes_beside* beside the configuration.
         """
         endpoints = sorted(endpoints)
         used, known = addresses_of(endpoints), addresses_of(endpoints if listed is None else listed)
@@ -63,6 +66,7 @@ class ChainRecord:
         # Use abspath rather than resolve(): the configuration's path may contain a symbolic link
         # whose target changes with each deployment.
         configured = config_path and _own_path(os.path.abspath(config_path))  # noqa: PTH100
+        configured = given if writes_beside else configured
         is_listed = configured is not None and not used.isdisjoint(known)
         self._own = configured if is_listed else _own_path(repr(endpoints))
         self._own_addresses = known if is_listed else used

@@ -1,5 +1,8 @@
 """Track what is known for certain about one request while it is retried."""
 
+from collections.abc import Callable
+from dataclasses import replace
+
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
 from multipaxos.client.errors import (
     AuthenticationError,
@@ -27,8 +30,9 @@ TEMPORARY = (Code.BUSY, Code.NOT_MEMBER)
 class RequestState:
     """What is known about one request."""
 
-    def __init__(self) -> None:
-        """Create the state of a request that has not been sent yet."""
+    def __init__(self, explain: Callable[[], str] = str) -> None:
+        """Begin with a request that was not sent. If it times out, *explain* may know the cause."""
+        self._explain = explain
         self.may_be_taken = False
         """Whether an attempt was sent and neither answered nor refused, so it may take effect."""
         self.strangers: set[Endpoint] = set()
@@ -99,7 +103,7 @@ class RequestState:
             return Unknown(reason=self._all_reasons())
         if self._refusal is None:
             raise self.unreached()
-        return self._refusal
+        return replace(self._refusal, reason=self._explained(self._refusal.reason))
 
     def unreached(self) -> ClientError:
         """Return the error that tells why no server could be asked."""
@@ -109,4 +113,8 @@ class RequestState:
         return NotReachableError(reason, is_about_tls=self._has_tls_failed)
 
     def _all_reasons(self) -> str:
-        return "; ".join(f"{shown(server)}: {why}" for server, why in self._reasons.items())
+        reasons = (f"{shown(server)}: {why}" for server, why in self._reasons.items())
+        return self._explained("; ".join(reasons))
+
+    def _explained(self, reason: str) -> str:
+        return "; ".join(filter(None, (self._explain(), reason)))

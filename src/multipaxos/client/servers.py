@@ -123,6 +123,8 @@ class Servers:
         """When to ask a server for the members again."""
         self.preferred = self.given[0] if self.given else None
         """The server to try first. It stays the same until it fails."""
+        self.explain: Callable[[], str] = str
+        """Returns what else is known about an outage, for the error of a call; often nothing."""
 
     @property
     def endpoints(self) -> tuple[Endpoint, ...]:

@@ -150,7 +150,7 @@ class ClientSession:
         is_in_bytes = has_bytes(command)
         self.uses_bytes |= is_in_bytes
         await self._move_to(self.route.target, deadline)
-        state = RequestState()
+        state = RequestState(self.servers.explain)
         attempts = self._attempts(deadline)
         attempts.patience += sum(map(len, command)) / SLOWEST_BYTES_A_SECOND
         takes_long = command[0].upper() in WALKING
@@ -192,7 +192,7 @@ class ClientSession:
         Raises CommandError if the server rejects the query, RefusedError if the user lacks
         permission, and NotReachableError if no server answers.
         """
-        state, attempts = RequestState(), self._attempts(deadline)
+        state, attempts = RequestState(self.servers.explain), self._attempts(deadline)
         while not attempts.is_over:
             server, share = attempts.next(self.server)
             try:

@@ -6,8 +6,11 @@ Only a client that uses TLS imports this module.
 
 import socket
 import ssl
+from abc import ABC, abstractmethod
 from contextlib import suppress
 from typing import TYPE_CHECKING
+
+from typing_extensions import override
 
 from multipaxos.client.blocking import open_in_time
 from multipaxos.client.servers import Endpoint
@@ -46,7 +49,26 @@ def context_of(files: TlsFiles) -> ssl.SSLContext:
     return context
 
 
-class RenewedContext:
+class Context(ABC):
+    """Opens TLS connections."""
+
+    @abstractmethod
+    def current(self) -> ssl.SSLContext:
+        """Return the context for a new connection."""
+
+    def open_socket(self, server: Endpoint, timeout_seconds: float) -> socket.socket:
+        """Open a TLS socket."""
+        with open_in_time(server, timeout_seconds) as opened:
+            return self.current().wrap_socket(opened, server_hostname=server[0])
+
+    async def open_streams(self, server: Endpoint) -> "Streams":
+        """Open TLS streams."""
+        import asyncio  # noqa: PLC0415 - blocking clients do without
+
+        return await asyncio.open_connection(*server, ssl=self.current())
+
+
+class RenewedContext(Context):
     """A TLS context that is reloaded when its files change, as when a certificate is renewed."""
 
     def __init__(self, files: TlsFiles) -> None:
@@ -55,6 +77,7 @@ class RenewedContext:
         self._files = files.absolute()
         self._loaded = files.stamp(), context_of(files)
 
+    @override
     def current(self) -> ssl.SSLContext:
         """Return the context for a new connection, made from the newest usable files."""
         # Keep the old context if the files are unusable. In the middle of a renewal, the key and
@@ -70,14 +93,3 @@ class RenewedContext:
         if has_changed:
             self._loaded = stamp, context_of(self._files)
         return has_changed
-
-    def open_socket(self, server: Endpoint, timeout_seconds: float) -> socket.socket:
-        """Open a TLS socket."""
-        with open_in_time(server, timeout_seconds) as opened:
-            return self.current().wrap_socket(opened, server_hostname=server[0])
-
-    async def open_streams(self, server: Endpoint) -> "Streams":
-        """Open TLS streams."""
-        import asyncio  # noqa: PLC0415 - blocking clients do without
-
-        return await asyncio.open_connection(*server, ssl=self.current())

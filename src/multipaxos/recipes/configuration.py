@@ -9,6 +9,7 @@ True
 """
 
 import os
+import threading
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from typing import Any, Self
 
@@ -73,9 +74,17 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
         """The link from which changes are still due."""
         self._follower: Any = None
         """The job that follows the changes."""
-        self._failure: str | None = "is not loaded yet: read it inside 'async with'"
+        self._failure: str | None = (
+            "is not loaded yet: read it inside 'async with'"
+            if self.is_async
+            else "was never loaded"
+        )
         """Why the changes are not followed. None if they are, or if the view was closed."""
-        if not self.is_async:
+        self._first_use: dict[int, threading.Lock] | None = None
+        """While the view waits for its first use: the lock of each process for loading it."""
+        if not self.is_async and getattr(self.value, "_is_joined", False):
+            self._first_use = {}
+        elif not self.is_async:
             finish(self._open())
 
     @override
@@ -109,6 +118,11 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
         return self.copy().values()
 
     def _current(self) -> Mapping[str, str]:
+        if (locks := self._first_use) is not None:
+            with locks.setdefault(os.getpid(), threading.Lock()):
+                if self._first_use is not None:
+                    finish(self._open())
+                    self._first_use = None
         if self._failure is not None:
             raise ClosedError(f"this configuration {self._failure}")
         return self._texts
@@ -202,16 +216,19 @@ class Configuration(BaseConfiguration):
 
     The view is read-only: to change a setting, set its key. A thread follows the changes and calls
     *on_change*, so the view may lag. A forked process gets a thread of its own.
+
+    The view loads when it is created. On a store from ``join``, it loads at its first use instead.
     """
 
     def close(self) -> None:
         """Stop following changes; the view keeps its last values."""
-        follower = self._follower
+        follower, self._first_use = self._follower, None
         self._stop()
         if follower is not None:
             follower.join()
 
     def __enter__(self) -> Self:
+        self._current()
         return self
 
     def __exit__(self, *_: object) -> None:

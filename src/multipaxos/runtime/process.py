@@ -7,7 +7,7 @@ import sys
 import traceback
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from rich.text import Text
 
@@ -50,7 +50,17 @@ The exit code that tells a service manager not to restart the server, because th
 """
 
 
-def run_server(options: ServerOptions) -> int:
+class Companion(Protocol):
+    """Code that runs in a server's process, and reports on the server to whoever started it."""
+
+    def follow(self, server: Server) -> None:
+        """Take note of the *server*, which has started."""
+
+    def failed(self, reason: str, *, is_for_good: bool) -> None:
+        """Take note that the server could not start, or has halted. A restart may not help."""
+
+
+def run_server(options: ServerOptions, companion: Companion | None = None) -> int:
     """
     Run one server until a signal, or a fault, ends it; return the process's exit code.
 
@@ -58,7 +68,7 @@ def run_server(options: ServerOptions) -> int:
     """
     save_addresses()
     print_log(options.uid, options.log_format)
-    process = _Process(options)
+    process = _Process(options, companion)
     process.end_at_signals()
     process.manager.begin()
     gc.collect()
@@ -84,7 +94,8 @@ def run_server(options: ServerOptions) -> int:
 class _Process:
     """The process around a server: its reactor, output and shutdown."""
 
-    def __init__(self, options: ServerOptions) -> None:
+    def __init__(self, options: ServerOptions, companion: Companion | None = None) -> None:
+        self._companion = companion
         self.manager = ServiceManager(os.environ, os.getpid(), self._complain)
         self.options = replace(options, owns_process=True)
         self.reactor: Any = import_reactor()
@@ -116,6 +127,8 @@ class _Process:
                 self.console.print(Text(f"  {caution}", style=WAITS_STYLE))
             server.start()
             self.manager.follow(server, self.reactor)
+            if self._companion is not None:
+                self._companion.follow(server)
             if self.options.takes_faults:
                 self.console.print(Text("  started for the lab: messages may be lost on purpose"))
             if self.options.takes_faults or self.options.ends_with_input:
@@ -168,11 +181,7 @@ class _Process:
         where = "" if str(path) in reason else f" (Its state: {path}, as {self.options.storage}.)"
         # Only a service manager needs to be told not to restart the server. Everybody else gets the
         # documented exit code, EXIT_HALTED.
-        is_for_good = (
-            self.manager.is_there
-            and self._server is not None
-            and self._server.driver.halted_for_good
-        )
+        is_for_good = self.manager.is_there and self._is_halted_for_good
         self.fail(f"{reason}{where}", EXIT_HALTED_FOR_GOOD if is_for_good else EXIT_HALTED)
         self.stop()
 
@@ -183,7 +192,13 @@ class _Process:
         shown = shown.removeprefix(f"server {uid} ")
         sys.stderr.write(f"Server {uid} stops: {shown}\n")
         self.manager.say(f"Stopped: {shown}")
+        if self._companion is not None:
+            self._companion.failed(shown, is_for_good=self._is_halted_for_good)
         return exit_code
+
+    @property
+    def _is_halted_for_good(self) -> bool:
+        return self._server is not None and self._server.driver.halted_for_good
 
     def _stop_as_told(self) -> None:
         # Ignore a repeated signal. Ctrl+C can reach us twice: once directly, and once forwarded by

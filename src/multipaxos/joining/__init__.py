@@ -1,0 +1,16 @@
+"""
+``join``: the replicas of a program form a cluster by themselves.
+
+A *replica* is one copy of the program, such as a container, with any number of processes. Each
+listed replica runs one ordinary server in the background, and all its processes are clients. This
+package only writes a configuration and starts that server, so it adds no rule to the protocol.
+
+Reading order:
+
+1. ``stores``: ``join`` and ``join_async``, and ``settings``, which checks their arguments.
+2. ``entries``: the names on the list, and ``identity``: which of them is this replica.
+3. ``replica``: the thread in each of the program's processes that keeps the server running.
+4. ``launch`` starts the server's process, ``background``. There, ``companion`` reports on it.
+5. ``directory``: the files and locks through which all these processes cooperate. ``files`` makes
+   the configuration and the keys, and ``relay`` passes the server's log on.
+"""

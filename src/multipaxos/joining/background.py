@@ -1,0 +1,77 @@
+"""
+The process of a replica's server: ``python -m multipaxos.joining.background DIRECTORY``.
+
+Several of the program's processes may start it at once. Only the first gets the lock, and the
+others exit before they have imported anything large. The exit code is never 3 or 4, because
+gunicorn stops if it reaps such a child.
+"""
+
+import json
+import os
+import signal
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from threading import Thread
+
+from multipaxos.joining.directory import SERVER, USERS, Locks, Note, read_note, write_note
+from multipaxos.system.clock import boot_seconds
+
+ORDER_VARIABLE = "MULTIPAXOS_JOINED"
+"""Holds the settings as JSON. Other users could read the secrets in a command line."""
+LOOK_SECONDS = 0.5
+LINGER_SECONDS = 5.0
+"""How long the server outlasts the last process that wants it. That carries it through a reload."""
+LOCK_ATTEMPTS, LOCK_PAUSE_SECONDS = 10, 0.05
+"""A process of the program holds the server's lock for a moment, while it writes the files."""
+
+
+def main() -> int:
+    """Run the server, unless the directory has one already; return the exit code."""
+    _leave_the_program()
+    directory, order = Path(sys.argv[1]), json.loads(os.environ.pop(ORDER_VARIABLE))
+    locks = Locks(directory)
+    locks.open()
+    for _ in range(LOCK_ATTEMPTS):
+        if locks.take(SERVER):
+            break
+        time.sleep(LOCK_PAUSE_SECONDS)
+    else:
+        return 0
+    fingerprint = order["fingerprint"]
+    note = Note(fingerprint, "is starting", read_note(directory).failure, has_ended=False)
+    write_note(directory, note)
+    Thread(target=_stop_when_unused, args=(locks, USERS + fingerprint), daemon=True).start()
+    try:
+        from multipaxos.joining.companion import serve  # noqa: PLC0415 - only the winner needs it
+
+        return serve(directory, order, note)
+    except Exception as error:
+        write_note(directory, Note(fingerprint, failure=f"{type(error).__name__}: {error}"))
+        raise
+
+
+def _leave_the_program() -> None:
+    """Leave the program's terminal, and close the sockets and pipes that it has passed on."""
+    with suppress(PermissionError):  # It already leads a session.
+        os.setsid()
+    for name in os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd"):  # noqa: PTH208
+        if int(name) > sys.stderr.fileno():
+            with suppress(OSError):
+                os.close(int(name))
+
+
+def _stop_when_unused(locks: Locks, users: int) -> None:
+    used_at = boot_seconds()
+    while boot_seconds() < used_at + LINGER_SECONDS:
+        time.sleep(LOOK_SECONDS)
+        if locks.take(users):
+            locks.release(users)
+        else:
+            used_at = boot_seconds()
+    os.kill(os.getpid(), signal.SIGTERM)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

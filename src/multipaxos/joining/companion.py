@@ -1,0 +1,161 @@
+"""Runs a replica's server, and tells the program and its operator how the server is doing."""
+
+import os
+import signal
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from itertools import zip_longest
+from pathlib import Path
+from typing import Any
+
+from multipaxos.configuration.advice import with_options
+from multipaxos.configuration.config import load_config
+from multipaxos.joining.directory import (
+    CONFIG,
+    OWNER,
+    STOPPED_SUFFIX,
+    Note,
+    write_file,
+    write_note,
+)
+from multipaxos.joining.entries import Entry, look_up
+from multipaxos.joining.files import write_files
+from multipaxos.joining.identity import check_owner
+from multipaxos.joining.settings import Settings
+from multipaxos.machines.charter import Charter
+from multipaxos.runtime.options import ALL_ADDRESSES, ServerOptions
+from multipaxos.runtime.process import run_server
+from multipaxos.runtime.server import Server
+
+LOOK_SECONDS = 1.0
+FIRST_REMINDER_LOOKS = 10
+"""By then, a server that was started together with the others has its vote."""
+REMINDER_LOOKS = 60
+RETIREMENT_LOOKS = 5
+"""A removed server stays this long, because the others need it until they decide one more link."""
+
+
+def serve(directory: Path, order: Mapping[str, Any], note: Note) -> int:
+    """Write the files for the settings in *order*, run their server, and return its exit code."""
+    own, entries = Entry(*order["own"]), tuple(Entry(*each) for each in order["entries"])
+    settings = Settings(entries=entries, me=own, secrets=order["secrets"], directory=directory)
+    check_owner(directory, own)
+    write_files(settings, own)
+    options = ServerOptions(
+        config=load_config(directory / CONFIG),
+        uid=own.uid,
+        directory=directory,
+        is_master=True,
+        listen=_where_to_listen(own, entries),
+        log_format="json",
+        is_quiet=True,
+        is_brief=True,
+    )
+    companion = Companion(directory, own, entries, note)
+    code = run_server(options, companion)
+    companion.ended()
+    return code
+
+
+def _where_to_listen(own: Entry, entries: Sequence[Entry]) -> str | None:
+    """Listen at all addresses if the replica has a name, because its address may change."""
+    others = [entry for entry in entries if entry != own]
+    if own.is_numeric or own.is_loopback:
+        return None
+    # Replicas that share one machine may also share the port.
+    if others and all(look_up(entry).is_loopback for entry in (own, *others)):
+        return None
+    return ALL_ADDRESSES[4]
+
+
+class Companion:
+    """Keeps the note of the server *own* up to date, and logs what its operator has to do."""
+
+    def __init__(self, directory: Path, own: Entry, entries: Sequence[Entry], note: Note) -> None:
+        """Begin with a server that has not started yet."""
+        self._directory, self._own, self._entries = directory, own, entries
+        self._note = note
+        self._looks = 0
+        self._needless_looks = 0
+        """How many looks in a row have found that the server is neither listed nor a member."""
+
+    def follow(self, server: Server) -> None:
+        """Look at the *server* from now on."""
+        # Not earlier: a user whose port is taken must be able to choose another.
+        write_file(self._directory / OWNER, f"{self._own}\n".encode())
+        if (
+            server.replica.memoryless
+            and self._entries == (self._own,)
+            and not self._own.is_loopback
+        ):
+            text = (
+                f"founds a new cluster, with {self._own} as its only voter. If other replicas do "
+                "the same, each of them has data of its own"
+            )
+            server.log.alert("founding alone", text)
+        self._look(server)
+
+    def failed(self, reason: str, *, is_for_good: bool) -> None:
+        """Tell all the program's processes the *reason*. Keep them from restarting it in vain."""
+        if is_for_good:
+            with suppress(OSError):
+                write_file(self._directory / f"{self._own.uid}{STOPPED_SUFFIX}", reason.encode())
+        self._tell(failure=reason, has_ended=True)
+
+    def ended(self) -> None:
+        """Note that the server has ended, unless that is noted with a reason."""
+        if not self._note.has_ended:
+            self._tell(trouble="", has_ended=True)
+
+    def _tell(self, **changes: Any) -> None:
+        before, self._note = self._note, self._note._replace(**changes)
+        if self._note != before:
+            write_note(self._directory, self._note)
+
+    def _look(self, server: Server) -> None:
+        if self._note.has_ended:
+            return
+        server.reactor.callLater(LOOK_SECONDS, lambda: self._look(server))
+        why_not = server.why_not_ready()
+        trouble = self._completed(f"does not take part: {why_not}") if why_not else ""
+        self._tell(trouble=trouble, failure="")
+        self._looks += 1
+        if self._looks % REMINDER_LOOKS == FIRST_REMINDER_LOOKS:
+            for text in filter(None, (trouble, *self._advice(server))):
+                server.log.alert("reminder", text)
+        is_needed = server.replica.chain_id and not server.replica.is_outsider
+        is_needless = not (is_needed or self._own in self._entries)
+        self._needless_looks = self._needless_looks + 1 if is_needless else 0
+        if self._needless_looks == RETIREMENT_LOOKS:
+            self._tell(is_retired=True)
+            os.kill(os.getpid(), signal.SIGTERM)
+
+    def _advice(self, server: Server) -> Iterator[str]:
+        charter = server.replica.snapshot.charter
+        if charter is None or server.replica.is_outsider:
+            return
+        if commands := list(changes_of_members(charter, self._entries)):
+            yield self._completed(
+                f"the list of replicas differs from the members, {', '.join(charter.voters)}. If "
+                f"the list is right, run {', then '.join(commands)}"
+            )
+        if charter.rules.machine_version < server.replica.newest_machine.version:
+            yield self._completed(
+                "keeps the cluster at its old version, so that the program can be rolled back. "
+                "When that is no longer needed, run 'multipaxos upgrade finish'"
+            )
+
+    def _completed(self, text: str) -> str:
+        return with_options(text, {"--config": self._directory / CONFIG})
+
+
+def changes_of_members(charter: Charter, entries: Sequence[Entry]) -> Iterator[str]:
+    """Yield the commands that would make the members in *charter* equal to the *entries*."""
+    new = [entry.uid for entry in entries if charter.member(entry.uid) is None]
+    wanted = {entry.uid for entry in entries}
+    leaving = {member.replaces for member in charter.members}
+    old = [m.uid for m in charter.members if m.uid not in wanted and m.uid not in leaving]
+    for before, after in zip_longest(old, new):
+        words = f"replace {before} {after}" if before and after else None
+        words = words or (f"add {after}" if after else f"remove {before}")
+        yield f"'multipaxos members {words}'"

@@ -1,0 +1,134 @@
+"""
+A replica's directory: the locks and notes through which its processes cooperate.
+
+All locks are bytes of one file, taken with ``lockf``. Such a lock ends with its process, and a
+forked child does not inherit it. But closing any descriptor of the file releases all the locks of a
+process, so each process has only one :class:`Locks` for a directory.
+"""
+
+import errno
+import fcntl
+import json
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+SERVER = 0
+"""The byte that the server locks. Only the holder of this lock may write the server's files."""
+RELAY = 1
+"""The byte that is locked by the one process of the program that writes the replica's log lines."""
+USERS = 2
+"""Each process that wants a server shares the lock on this byte plus its settings' fingerprint."""
+
+CONFIG, LOG, NOTE, OWNER = "cluster.toml", "server.log", "server.note", "replica"
+"""The names of the files. The owner is the entry to which the directory belongs."""
+STOPPED_SUFFIX = ".stopped"
+"""The file with the server's uid and this suffix says why a restart would not help."""
+
+
+class Locks:
+    """The locks of this process in *directory*. No method waits."""
+
+    def __init__(self, directory: Path) -> None:
+        """Open nothing yet."""
+        self._path = directory / "join.lock"
+        self._opened: tuple[int, os.stat_result] | None = None
+
+    def open(self) -> None:
+        """Open the file. Open it again if it was deleted, or if the program has closed it."""
+        if self._opened is not None:
+            descriptor, identity = self._opened
+            with suppress(OSError):
+                if all(os.path.samestat(identity, os.stat(it)) for it in (descriptor, self._path)):  # noqa: PTH116
+                    return
+        # The old descriptor is not closed, because its number may belong to another file by now.
+        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
+        self._opened = descriptor, os.fstat(descriptor)
+
+    @property
+    def descriptor(self) -> int:
+        """The descriptor of the open file."""
+        assert self._opened is not None, "the file is opened first"
+        return self._opened[0]
+
+    def take(self, byte: int, *, is_shared: bool = False) -> bool:
+        """Lock *byte*, unless another process is in the way; return whether it is locked now."""
+        kind = fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX
+        try:
+            fcntl.lockf(self.descriptor, kind | fcntl.LOCK_NB, 1, byte)
+        except OSError as error:
+            if error.errno in (errno.EACCES, errno.EAGAIN):
+                return False
+            raise
+        return True
+
+    def release(self, byte: int) -> None:
+        """Unlock *byte*, if this process has locked it."""
+        if self._opened is not None:
+            fcntl.lockf(self.descriptor, fcntl.LOCK_UN, 1, byte)
+
+    def has_server(self) -> bool:
+        """Tell whether another process has the lock SERVER. Asking does not disturb a start."""
+        try:
+            os.lockf(self.descriptor, os.F_TEST, 1)  # It tests the file's position, which stays 0.
+        except (BlockingIOError, PermissionError):
+            return True
+        return False
+
+
+class Note(NamedTuple):
+    """What the newest server of a directory says about itself."""
+
+    fingerprint: int = 0
+    """The fingerprint of its settings."""
+    trouble: str = ""
+    """Why it takes no part in decisions."""
+    failure: str = ""
+    """Why it has stopped. The next server keeps this until it has started."""
+    has_ended: bool = True
+    """False while it runs, and after it was killed."""
+    is_retired: bool = False
+    """Whether it has ended because it is neither on the list nor a member."""
+
+
+def read_note(directory: Path) -> Note:
+    """Return the note in *directory*, or an empty note. Another release may have written it."""
+    try:
+        fields = json.loads((directory / NOTE).read_bytes())
+        return Note(**{name: fields[name] for name in Note._fields if name in fields})
+    except (OSError, ValueError, TypeError):
+        return Note()
+
+
+def write_note(directory: Path, note: Note) -> None:
+    """Replace the note in *directory*, if the disk allows that."""
+    with suppress(OSError):
+        write_file(directory / NOTE, json.dumps(note._asdict()).encode(), is_durable=False)
+
+
+def read_line(path: Path) -> str:
+    """Return the text of the file *path*; empty if there is no such file."""
+    try:
+        return path.read_text(encoding="utf-8", errors="replace").strip()
+    except FileNotFoundError:
+        return ""
+
+
+def write_file(
+    path: Path, content: bytes, *, replaces: bool = True, is_durable: bool = True
+) -> None:
+    """Write a private file atomically. Unless it *replaces* a file, the first writer wins."""
+    unfinished = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
+    try:
+        unfinished.touch(0o600, exist_ok=False)
+        with unfinished.open("wb") as file:
+            file.write(content)
+            if is_durable:
+                file.flush()
+                os.fsync(file.fileno())
+        with suppress(FileExistsError):
+            (os.replace if replaces else os.link)(unfinished, path)
+    finally:
+        unfinished.unlink(missing_ok=True)

@@ -1,0 +1,53 @@
+"""Passes the warnings in the server's log on to the program's log, and limits that file's size."""
+
+import json
+import logging
+import os
+from pathlib import Path
+
+from multipaxos.joining.directory import LOG, Locks, write_file
+
+LOG_BYTES_MAX = 2**20
+"""A longer log is moved to a second file, which replaces the previous one."""
+LEVELS = {"warning": logging.WARNING, "error": logging.ERROR}
+POSITION_BYTES = 8
+
+log = logging.getLogger("multipaxos")
+
+
+def relay_log(directory: Path, locks: Locks, *, skips: bool = False) -> None:
+    """
+    Log the lines that no process has relayed yet, unless it *skips* them. Needs the lock RELAY.
+
+    The position in the log is the content of the locks' file, so that another process can continue.
+    """
+    path = directory / LOG
+    size = path.stat().st_size if path.exists() else 0
+    position = int.from_bytes(os.pread(locks.descriptor, POSITION_BYTES, 0))
+    if size == position:
+        return
+    with path.open("a+b") as file:
+        file.seek(position if position < size else 0)
+        text = file.read()
+        whole_lines = text[: text.rfind(b"\n") + 1]
+        position = file.tell() - len(text) + len(whole_lines)
+        if position > LOG_BYTES_MAX:
+            file.seek(0)
+            write_file(path.with_name(f"{LOG}.1"), file.read(), is_durable=False)
+            # The server appends to this file, so it continues at the beginning.
+            position = file.truncate(0)
+    os.pwrite(locks.descriptor, position.to_bytes(POSITION_BYTES), 0)
+    for line in () if skips else whole_lines.decode(errors="replace").splitlines():
+        _relay(line)
+
+
+def _relay(line: str) -> None:
+    try:
+        record = json.loads(line)
+        level, text = LEVELS.get(record["level"]), str(record["text"])
+        if record["event"] != "message":
+            text = f"server {record['server']}: {text}"
+    except (ValueError, KeyError, TypeError):
+        level, text = logging.ERROR, line  # Python itself has printed this, as in a traceback.
+    if level is not None:
+        log.log(level, "%s", text)

@@ -1,0 +1,218 @@
+"""
+A thread in each of the program's processes, which keeps the replica's server running.
+
+The program may fork at any moment. So the thread imports nothing, and takes no lock that a child
+would inherit.
+"""
+
+import _thread
+import logging
+import os
+import time
+from math import inf
+from weakref import WeakSet
+
+from multipaxos.client.pool import Pool
+from multipaxos.configuration.address import ConfigError
+from multipaxos.joining.directory import LOG, RELAY, SERVER, USERS, Locks, read_note
+from multipaxos.joining.entries import Entry, listed
+from multipaxos.joining.files import write_files
+from multipaxos.joining.identity import NoVoter, check_owner, check_startable, find_own, owner_of
+from multipaxos.joining.launch import has_ended, launch
+from multipaxos.joining.relay import relay_log
+from multipaxos.joining.settings import STOPPED_VARIABLE, Settings
+from multipaxos.system.clock import boot_seconds
+from multipaxos.system.forking import tell_after_fork
+
+TURN_SECONDS = 0.25
+LOOKUP_SECONDS, CLIENT_LOOKUP_SECONDS = 1.0, 30.0
+"""How often names are looked up while no server runs: in general, and once all are elsewhere."""
+PAUSE_SECONDS, PAUSE_SECONDS_MAX = 1.0, 15.0
+"""The time between two starts of the server. It doubles with each start."""
+STEADY_SECONDS = 10.0
+"""A server that has run this long is restarted without a pause."""
+HELD_UP_SECONDS = 60.0
+"""How long an old process may keep its own server alive before the log says so."""
+
+log = logging.getLogger("multipaxos")
+
+
+class Replica:
+    """The part that this process plays in the replica with the directory of *settings*."""
+
+    def __init__(self, settings: Settings) -> None:
+        """Do nothing before :meth:`use`."""
+        self._directory = settings.directory
+        self._locks = Locks(self._directory)
+        self._pools: WeakSet[Pool] = WeakSet()
+        """The pools of this process's stores. It leaves the replica when all are closed."""
+        self._newest_pool: Pool | None = None
+        """Keeps one pool alive, so that a program that drops its store remains a voter."""
+        self._thread: object = None
+        """Stands for the one thread that may go on."""
+        self._children: list[int] = []
+        self._wanted: int | None = None
+        """The byte whose lock shows which server this process wants."""
+        self._has_server = self._is_relay = False
+        self._adopt(settings)
+        tell_after_fork(self)
+
+    def _adopt(self, settings: Settings) -> None:
+        self._settings = settings
+        self._own: Entry | NoVoter | None = None
+        """What this replica is; None while that is unknown."""
+        self._trouble = ""
+        """Why this process starts no server."""
+        self._said: set[str] = set()
+        """The lines that were logged since the server last ran steadily."""
+        self._look_at, self._pause_seconds = -inf, PAUSE_SECONDS
+        self._runs_since = boot_seconds()
+
+    def use(self, settings: Settings, pool: Pool) -> None:
+        """Take part with *settings* until *pool* is closed. Raises ConfigError or OSError."""
+        if settings.me is not None and settings.me in settings.entries:
+            check_owner(self._directory, settings.me)
+        if not self._is_root_as_guest():
+            self._locks.open()
+            self._write_files_for_commands(settings)
+        if settings != self._settings:
+            self._adopt(settings)
+        self._pools.add(pool)
+        self._newest_pool = pool
+        self._start_thread()
+
+    def after_fork(self) -> None:
+        """Take part as another process: neither the locks nor the thread were inherited."""
+        self._children, self._is_relay = [], False
+        if self._is_used():
+            self._start_thread()
+
+    def explain(self) -> str:
+        """Say what is wrong with this replica's server, for the error of a call."""
+        if self._trouble or not isinstance(self._own, Entry):
+            return self._trouble
+        note, server = read_note(self._directory), f"this replica's server, {self._own.uid},"
+        if note.failure:
+            return f"{server} has stopped: {note.failure.rstrip('.')}"
+        if not self._has_server:
+            return f"{server} does not run: see {self._directory / LOG}"
+        return note.trouble and f"{server} {note.trouble}"
+
+    def _write_files_for_commands(self, settings: Settings) -> None:
+        """Give the operator's commands their files, even if no server is going to run."""
+        if self._locks.take(SERVER):
+            try:
+                write_files(settings, owner_of(self._directory))
+            finally:
+                self._locks.release(SERVER)
+
+    def _is_root_as_guest(self) -> bool:
+        """Tell whether root would leave files behind that the directory's user cannot open."""
+        return os.geteuid() == 0 and self._directory.exists() and self._directory.stat().st_uid != 0
+
+    def _is_used(self) -> bool:
+        return not all(pool.is_closed for pool in tuple(self._pools))
+
+    # -- the thread --------------------------------------------------------------------------------
+
+    def _start_thread(self) -> None:
+        self._thread = thread = object()
+        # Thread.start would wait, and under gevent that runs other code in the middle of a fork.
+        _thread.start_new_thread(self._keep, (thread,))
+
+    def _keep(self, thread: object) -> None:
+        while self._thread is thread:
+            self._children = [child for child in self._children if not has_ended(child)]
+            try:
+                if self._is_used():
+                    self._take_turn()
+                elif self._leave():
+                    return
+            except (ConfigError, OSError) as error:
+                self._trouble = f"this replica runs no server: {error}"
+                self._say(logging.WARNING, self._trouble, by_anybody=isinstance(error, OSError))
+            time.sleep(TURN_SECONDS)
+
+    def _take_turn(self) -> None:
+        if self._is_root_as_guest():
+            raise PermissionError(f"{self._directory} belongs to another user than root")
+        self._locks.open()
+        had_server, self._has_server = self._has_server, self._locks.has_server()
+        was_relay, self._is_relay = self._is_relay, self._locks.take(RELAY)
+        if self._is_relay:
+            # What an earlier run's server has said after that run ended is out of date.
+            relay_log(self._directory, self._locks, skips=not (was_relay or self._has_server))
+        if self._settings.is_stopped:
+            raise ConfigError(f"{STOPPED_VARIABLE} is set")
+        self._want(USERS + self._settings.fingerprint)
+        if self._has_server != had_server:
+            self._note_change()
+        if self._has_server and self._own is not None:
+            self._watch()
+        elif boot_seconds() >= self._look_at:
+            self._look()
+
+    def _leave(self) -> bool:
+        """Give up the locks; return whether no server is left for this process to reap."""
+        self._want(None)
+        self._locks.release(RELAY)
+        self._is_relay = False
+        return not self._children
+
+    def _want(self, byte: int | None) -> None:
+        before, self._wanted = self._wanted, byte
+        if before is not None and before != byte:
+            self._locks.release(before)
+        if byte is not None:
+            self._locks.take(byte, is_shared=True)
+
+    def _note_change(self) -> None:
+        """Take note that a server has appeared, or has gone."""
+        if self._has_server:
+            self._runs_since = boot_seconds()
+            if self._own is not None and not self._children:  # Another process has started it.
+                self._back_off()
+        elif not read_note(self._directory).has_ended:
+            self._say(logging.WARNING, "this replica's server was killed, and is started again")
+
+    def _watch(self) -> None:
+        self._trouble, seconds = "", boot_seconds() - self._runs_since
+        if seconds > STEADY_SECONDS and self._pause_seconds > PAUSE_SECONDS:
+            self._pause_seconds, self._said = PAUSE_SECONDS, set()
+        is_long = seconds > HELD_UP_SECONDS
+        if is_long and read_note(self._directory).fingerprint != self._settings.fingerprint:
+            text = (
+                "this replica's server still has another list, secret or release, because a "
+                f"process that was started with them still uses {self._directory}"
+            )
+            self._say(logging.WARNING, text, by_anybody=True)
+
+    def _look(self) -> None:
+        """Find out which entry this replica is, and start its server if that is missing."""
+        self._look_at = boot_seconds() + LOOKUP_SECONDS
+        settings = self._settings
+        own = self._own = find_own(settings)
+        note = read_note(self._directory)
+        if isinstance(own, Entry) and note.is_retired and note.fingerprint == settings.fingerprint:
+            own = self._own = NoVoter(f"{own} is neither on the list nor a member")
+        if isinstance(own, NoVoter):
+            self._look_at += CLIENT_LOOKUP_SECONDS * own.is_certain
+            self._trouble = f"this replica is only a client, because {own.reason}"
+            self._say(logging.WARNING, self._trouble)
+            return
+        self._say(logging.INFO, f"this replica is {own}; the list is {listed(settings.entries)}")
+        if not self._has_server:
+            check_startable(self._directory, own)
+            self._trouble = ""
+            self._back_off()
+            self._children.append(launch(settings, own))
+
+    def _back_off(self) -> None:
+        self._look_at = boot_seconds() + self._pause_seconds
+        self._pause_seconds = min(2 * self._pause_seconds, PAUSE_SECONDS_MAX)
+
+    def _say(self, level: int, text: str, *, by_anybody: bool = False) -> None:
+        """Log *text* once. One process speaks for the replica, unless only this one can know."""
+        if (self._is_relay or by_anybody) and text not in self._said:
+            self._said.add(text)
+            log.log(level, "%s", text)
