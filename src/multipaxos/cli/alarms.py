@@ -11,6 +11,7 @@ from rich.text import Text
 from multipaxos.cli.entry import sentence
 from multipaxos.cli.statuses import Found, answered, has_vote, voters_of
 from multipaxos.client import ClientError, NotReachableError, OtherServerError
+from multipaxos.configuration.advice import after_lost_votes
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, WAITS_STYLE
 
@@ -67,6 +68,12 @@ def turnout_of(found: Found) -> Turnout | None:
         # Otherwise the survivors are not to blame for being cut off.
         missing |= {uid for uid in voters if uid in statuses and _is_cut_off(statuses[uid])}
     return Turnout(voters=voters, needed=needed, missing=sorted(missing), unknown=unknown)
+
+
+def after_lost_majority(found: Found) -> str:
+    """Say what to do when too few voters take part."""
+    lost = {uid for status in answered(found).values() for uid in status.get("lost_votes", ())}
+    return f"{printable(after_lost_votes(sorted(lost)))}." if lost else AFTER_LOST_MAJORITY
 
 
 def witnesses_of(uid: str, found: Found) -> list[str]:

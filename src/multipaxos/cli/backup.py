@@ -9,7 +9,7 @@ from typing import Any, BinaryIO
 
 import click
 
-from multipaxos.cli.alarms import AFTER_LOST_MAJORITY, names, turnout_of
+from multipaxos.cli.alarms import after_lost_majority, names, turnout_of
 from multipaxos.cli.failures import NoResultError, failure_of
 from multipaxos.cli.parameters import FILE
 from multipaxos.cli.printing import tell
@@ -133,10 +133,11 @@ def _fetch(targets: Targets, file: BinaryIO, *, stale: bool) -> tuple[Header, in
     if stale and kind_of(first) is ErrorKind.SYNTAX:
         said = "is too old for --stale: start it with this release, and try again"
         raise NoResultError("refused", f"No backup was made: {next(iter(errors))} {said}.")
-    turnout = None if stale else turnout_of(survey(targets)[1])
+    found = {} if stale else survey(targets)[1]
+    turnout = turnout_of(found)
     if turnout is not None and turnout.spare < 0:
         said = f"No backup was made, because the majority is lost: {turnout.in_words()}"
-        raise NoResultError("unreachable", f"{said}. {AFTER_LOST_MAJORITY}") from first
+        raise NoResultError("unreachable", f"{said}. {after_lost_majority(found)}") from first
     first.args = ("; ".join(f"{uid}: {error}" for uid, error in errors.items()),)
     raise failure_of(first, is_read=True) from first
 

@@ -115,9 +115,10 @@ def survivor_of(found: Mapping[str, Mapping[str, Any]]) -> str:
     return max(keeping, key=lambda uid: _progress(keeping[uid]))
 
 
-def _progress(status: Mapping[str, Any]) -> tuple[int, ProposalID]:
+def _progress(status: Mapping[str, Any]) -> tuple[int, ProposalID, bool]:
     accepted = status["accepted"]
-    return status["link"], LOWEST if accepted is None else parse_proposal(accepted)
+    proposal = LOWEST if accepted is None else parse_proposal(accepted)
+    return status["link"], proposal, has_vote(status)  # At a tie, the original before its copies.
 
 
 def _refuse_if_enough(

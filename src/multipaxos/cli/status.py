@@ -10,7 +10,7 @@ import click
 from rich.text import Text
 
 from multipaxos.cli.alarms import (
-    AFTER_LOST_MAJORITY,
+    after_lost_majority,
     alarm_lines,
     alarms_of_cluster,
     can_decide,
@@ -74,7 +74,7 @@ def print_statuses(found: Found, *, as_json: bool) -> None:
         console.print(line)
     turnout = turnout_of(found)
     if turnout is not None and turnout.spare < 0:
-        click.echo(completed(AFTER_LOST_MAJORITY))
+        click.echo(completed(after_lost_majority(found)))
 
 
 def json_of(found: Found) -> dict[str, dict[str, Any]]:

@@ -1,8 +1,8 @@
-"""Completes the commands that a message recommends, so that they work as printed."""
+"""Advice for operators. The commands that it recommends are completed, to work as printed."""
 
 import re
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 _COMMAND = re.compile(
     r"(?<=')multipaxos (?:backup|execute|get|members|recover|rules|set|status|upgrade)\b[^']*(?=')"
@@ -22,6 +22,15 @@ def with_options(message: str, options: Mapping[str, object]) -> str:
     # This message is the result of a link, so all releases must give it in the same words.
     message = message.replace("rules set quota_mib'", "rules set quota_mib MIB'")
     return _COMMAND.sub(lambda command: command[0] + typed, message)
+
+
+def after_lost_votes(lost: Sequence[str]) -> str:
+    """Say that the voters *lost* have left no quorum behind, and name the way out."""
+    return (
+        f"{', '.join(lost)} lost {'its' if len(lost) == 1 else 'their'} state, and too few voters "
+        "are left to admit a server again, so waiting cannot help. Save the surviving data with "
+        "'multipaxos backup FILE --stale', and continue with it by 'multipaxos recover'"
+    )
 
 
 def quoted(word: object) -> str:

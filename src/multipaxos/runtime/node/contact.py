@@ -199,6 +199,22 @@ class Contact:
         ]
         return [*present, replica.uid] if replica.is_member else present
 
+    def lost_votes(self) -> list[PeerID]:
+        """
+        Return the voters that have lost their state, if the other voters are no quorum.
+
+        Only a quorum can give them a new vote, so nothing will ever be decided again.
+        """
+        replica, charter = self._replica, self._replica.snapshot.charter
+        answers = self._current_answers()
+        # A peer that is ahead may know that these servers have their votes again.
+        if charter is None or any(each.instance > replica.instance for each in answers.values()):
+            return []
+        births = {uid: answer.birth for uid, answer in answers.items()}
+        births[replica.uid] = replica.birth
+        lost = [u for u in replica.voters if u in births and not charter.names(u, births[u])]
+        return [] if replica.quorums.can_decide({*replica.voters} - {*lost}) else lost
+
     def peers_gone(self) -> set[PeerID]:
         """Return the peers that have left the last probes unanswered."""
         return {uid for uid, polls in self._silent_polls.items() if polls >= PATIENCE_POLLS}

@@ -19,6 +19,7 @@ from multipaxos.chain.links import Chosen, DecidedLink, Link, NewMaster, Update,
 from multipaxos.chain.messages import ChainMessage, Envelope, Forward, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.composition import SHORTCUTS, own_messages
+from multipaxos.configuration.advice import after_lost_votes, with_options
 from multipaxos.configuration.cluster_key import names_of
 from multipaxos.configuration.config import Address
 from multipaxos.front_end.role import Role
@@ -376,6 +377,7 @@ class Node:
                 "phase": self.phase,
                 "peers": self.silence_seconds(),
                 "peers_gone": sorted(self.contact.peers_gone()),
+                "lost_votes": self.contact.lost_votes(),
                 "outsiders": [
                     {"uid": caller.uid, "host": caller.host} for caller in self.health.outsiders()
                 ],
@@ -500,6 +502,8 @@ class Node:
 
     def why_not_ready(self) -> str | None:
         """Describe what the server is waiting for; return None if it is ready."""
+        if lost := self.contact.lost_votes():
+            return with_options(after_lost_votes(lost), {"--config": self.config.path})
         why_not_in_touch = self.contact.why_not_in_touch()
         return status.why_not_ready(self.replica, why_not_in_touch, self.first_heard_at)
 
@@ -561,7 +565,8 @@ class Node:
 
     def _log_changes(self) -> None:
         self.log.report_chain()
-        self.log.report_readiness(self.why_not_ready())
+        is_hopeless = bool(self.contact.lost_votes())
+        self.log.report_readiness(self.why_not_ready(), is_hopeless=is_hopeless)
         if self._polls % POLLS_PER_ALARM_CHECK == 0:
             self.log.report_alarms(self.alarms())
         self._polls += 1

@@ -110,11 +110,12 @@ class OperatorLog:
         if replica.master != self._master:
             self._log_master(lease_seconds)
 
-    def report_readiness(self, why_not_ready: str | None) -> None:
+    def report_readiness(self, why_not_ready: str | None, *, is_hopeless: bool = False) -> None:
         """
         Log any change in whether the server is ready to take part in decisions.
 
-        If the server is not ready, log the reason, and log again when the reason changes.
+        If the server is not ready, log the reason, and log again when the reason changes. That is a
+        warning if the server was ready before, or if waiting *is hopeless*.
         """
         # Ignore numbers when comparing reasons, because log entry numbers change all the time.
         readiness = re.sub(r"\b\d+\b", "", why_not_ready or "")
@@ -124,7 +125,7 @@ class OperatorLog:
         if why_not_ready is None:
             self.note("serving", "takes part in decisions")
         else:
-            log = self.alert if was_ready else self.note
+            log = self.alert if was_ready or is_hopeless else self.note
             log("not serving", f"does not take part: {why_not_ready}")
 
     def report_alarms(self, alarms: Mapping[str, str]) -> None:
