@@ -21,6 +21,7 @@ from weakref import WeakValueDictionary
 from multipaxos.chain.links import Chosen
 from multipaxos.client.calls import result_of
 from multipaxos.client.errors import (
+    ClosedError,
     CommandError,
     NotReachableError,
     RefusedError,
@@ -188,6 +189,9 @@ class Call:
         self._place: Signal | None = None
         """The call's place at the gate, which it keeps from each request until its next wait."""
         self._watch: Any = None
+        self._watched_from = 0
+        self.is_cancelled = False
+        """Whether another thread or task wants the call to end."""
         self._races_lost = 0
         """How many of its transactions have failed because of their conditions."""
 
@@ -232,15 +236,34 @@ class Call:
     def watch(self, from_link: int, *, key: str | None = None, prefix: str | None = None) -> None:
         """Watch *key*, or all keys with *prefix*, instead of whatever this call watched before."""
         self._leave_gate()
-        old = self._watch
-        self._watch = self._runner.store.watch(key, prefix=prefix, from_link=from_link)
+        old, self._watch, self._watched_from = self._watch, None, from_link
+        with suppress(NotReachableError):  # An embedded server is restarting.
+            self._watch = self._runner.store.watch(key, prefix=prefix, from_link=from_link)
         self._close(old)  # Only now, so that the new one gets its connection.
 
     async def next_change(self, end: Deadline) -> Change | None:
         """Return the watch's next change, or None at the *end*. May raise ClosedError."""
         self._leave_gate()
         seconds = end.seconds_left
-        return await self._runner.next_change(self._watch, seconds) if seconds > 0 else None
+        if seconds <= 0 or self.is_cancelled:
+            return None
+        try:
+            if self._watch is not None:
+                return await self._runner.next_change(self._watch, seconds)
+        except ClosedError:
+            if self.deadline.is_over:
+                return None  # It was cancelled meanwhile.
+            if not getattr(self._runner.store, "_outlasts_halts", False):
+                raise
+        # The watches of an embedded server end when it halts, so its caller must look again.
+        await self.sleep(min(RETRY_SECONDS, seconds))
+        return Change(link=self._watched_from - 1, index=0, key=None, value=None, missed=True)
+
+    def cancel(self) -> None:
+        """Let the deadline pass now, and end any wait for a change. Any thread may call this."""
+        self.deadline = Deadline(self._runner.now, self._runner.now(), GRACE_SECONDS)
+        self.is_cancelled = True
+        self._close(self._watch)
 
     async def wait(self, signal: Signal, seconds: float) -> None:
         """Wait until *signal* is set, but at most *seconds*."""

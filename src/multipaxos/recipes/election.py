@@ -6,18 +6,46 @@ Leader election, with a term that serves as a fencing token.
 ...     election.leader(), election.term == term
 ('ann', True)
 
+With ``election.start(job)``, a thread does that, and calls the job in each term.
+
 The leader holds ``<key>/leader``, and each candidate ``<key>/candidates/<name>``.
 """
 # ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
+import asyncio
+import threading
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from inspect import iscoroutinefunction
+from typing import Any
+
 from typing_extensions import override
 
-from multipaxos.client.shell import blocking
-from multipaxos.recipes.calls import Call, offer
+from multipaxos.client.errors import ClosedError
+from multipaxos.client.shell import blocking, finish
+from multipaxos.errors import MultipaxosError
+from multipaxos.recipes.calls import Call, log, offer
+from multipaxos.recipes.crowds import Signal
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.lock_record import holder_in
 from multipaxos.recipes.ownership import Fenced, with_asker
+
+PAUSE_SECONDS = 1.0
+"""The pause between the end of a job and the next campaign. It gives others their turn."""
+
+
+@dataclass(eq=False)
+class _Career:
+    """All the campaigns and terms between ``start`` and ``stop``."""
+
+    job: Callable[[int, Any], Awaitable[object]]
+    """Runs the user's job in a term, until a signal is set."""
+    stopped: Signal
+    stopping: Signal | None = None
+    """The signal that ends the job of the current or the coming term."""
+    worker: Any = None
+    """The thread or task."""
 
 
 class BaseElection(Fenced):
@@ -27,6 +55,9 @@ class BaseElection(Fenced):
     def after_fork(self) -> None:
         super().after_fork()
         self._id = self.runner.new_id()
+        self._waiting: set[Call] = set()
+        """The calls that wait to lead."""
+        self._career: _Career | None = None
 
     @property
     def term(self) -> int | None:
@@ -72,10 +103,25 @@ class BaseElection(Fenced):
 
     @override
     async def _wait_in_line(self, call: Call) -> Hold | None:
+        self._waiting.add(call)
         try:
-            return await Line(self.leases, self.key, self._attempt, call).wait(self._stand)
+            hold = await Line(self.leases, self.key, self._attempt, call).wait(self._stand)
+        except MultipaxosError:
+            if not call.is_cancelled:
+                raise
+            hold = None
         finally:
+            self._waiting.discard(call)
             self._keep_candidacy(is_kept=any(hold.is_kept for hold in self._owners.copy()))
+        if not call.is_cancelled:
+            return hold
+        candidacy = self.leases.find(self._candidate_key)
+        await self.leases.release(*filter(None, (hold, candidacy)), call=call)
+        return None
+
+    def _end_waits(self) -> None:
+        for call in self._waiting.copy():
+            call.cancel()
 
     @override
     async def _attempt(self, call: Call, ticket: Hold | None) -> Hold | Blocked:
@@ -93,6 +139,61 @@ class BaseElection(Fenced):
         hold.release += (("SET", term_key, str(max(hold.token, link + 1)), "XX"),)
         return hold if reply else Blocked()
 
+    # -- a job on the leader -----------------------------------------------------------------------
+
+    def _begin(self, job: Callable[[int, Any], Awaitable[object]]) -> _Career:
+        with self._lock:
+            if self._career is not None:
+                raise RuntimeError(f"the election {self.key!r} has a job already: stop it first")
+            career = self._career = _Career(job, self.runner.signal())
+        return career
+
+    def _end(self) -> Any:
+        """Tell the job and all campaigns to end; return the job's thread or task, if any."""
+        career = self._career
+        if career is not None:
+            career.stopped.set()
+            if career.stopping is not None:
+                career.stopping.set()
+        self._end_waits()
+        return career and career.worker
+
+    async def _pursue(self, career: _Career) -> None:
+        """Campaign, run the job and resign, until the *career* is stopped or the store closed."""
+        try:
+            while self._career is career and not career.stopped.is_set():
+                try:
+                    await self._serve_term(career)
+                except ClosedError:
+                    return
+                except MultipaxosError as error:
+                    log.warning("the campaign for %r has failed, and goes on: %s", self.key, error)
+                await self.runner.wait_for(career.stopped, PAUSE_SECONDS)
+        finally:
+            if self._career is career:
+                self._career = None
+
+    async def _serve_term(self, career: _Career) -> None:
+        stopping = career.stopping = self.runner.signal()
+        with self._call() as call:
+            # From here on, stop() finds both the signal and the call.
+            self._waiting.add(call)
+            if career.stopped.is_set():
+                call.cancel()
+            hold = self._adopt(await self._wait_in_line(call), is_kept=True)
+        if hold is None:
+            return
+        hold.ended = stopping
+        try:
+            # Under gevent, a wait that the parent has begun goes on in a forked child.
+            if self._career is career and self.leases.is_held(hold) and not stopping.is_set():
+                await career.job(hold.token, stopping)
+        except (Exception, SystemExit):  # noqa: BLE001 - a job may raise anything
+            log.exception("the leader's job in the election %r raised an exception", self.key)
+        finally:
+            stopping.set()
+            await self._withdraw(is_exit=True)
+
 
 class AsyncElection(BaseElection):
     """:class:`Election` for asyncio."""
@@ -107,7 +208,8 @@ class AsyncElection(BaseElection):
         """
         Wait up to *timeout_seconds* to lead; return the term, or None.
 
-        A caller that leads already starts a new lease, so it can call this in a loop.
+        A caller that leads already starts a new lease, so it can call this in a loop. The wait also
+        ends with None if another thread or task withdraws the candidate.
         """
         hold = None
         with self._poll(timeout_seconds) as call:
@@ -115,8 +217,36 @@ class AsyncElection(BaseElection):
         return None if hold is None else hold.token
 
     async def resign(self) -> None:
-        """Give up both leadership and candidacy."""
+        """Give up both leadership and candidacy. If nobody here leads, end the waits to lead."""
+        if self._current() is None:
+            self._end_waits()
         await self._withdraw(is_exit=False)
+
+    def start(self, job: Callable[[int], Awaitable[object]]) -> None:
+        """
+        Do as :meth:`Election.start`, in the running event loop.
+
+        In each term, ``job(term)`` runs as a task. The task is cancelled at :meth:`stop`, and
+        otherwise before the lease can end.
+        """
+        if not callable(job):
+            raise TypeError(f"the job must be a coroutine function, not {job!r}")
+        loop = asyncio.get_running_loop()
+
+        async def run(term: int, stopping: Signal) -> None:
+            try:
+                await self.runner.work_until(stopping, job(term))
+            except asyncio.CancelledError:
+                if career.worker.cancelling():
+                    raise  # Otherwise only the job was cancelled, which is a way to return.
+
+        career = self._begin(run)
+        career.worker = loop.create_task(self._pursue(career))
+
+    async def stop(self) -> None:
+        """Cancel the job, wait until it has ended, and resign; or withdraw a waiting candidate."""
+        if (task := self._end()) is not None:
+            await asyncio.wait([task])
 
     async def leader(self) -> str | None:
         """Return the name of the leader; None if there is none."""
@@ -148,3 +278,34 @@ class Election(BaseElection):
     candidates = blocking(AsyncElection.candidates)
     __enter__ = blocking(BaseElection._enter)
     __exit__ = blocking(AsyncElection.__aexit__)
+
+    def start(self, job: Callable[[int, threading.Event], object]) -> None:
+        """
+        Return at once, campaign in a thread, and call ``job(term, stopping)`` in each term won.
+
+        The event *stopping* is set at :meth:`stop`, and otherwise before the lease can end. The job
+        should then return. If it returns or raises, this process resigns, logs any exception, and
+        campaigns again after a second. The campaign outlasts any outage, but not a fork.
+
+        Raises RuntimeError if the election has a job already.
+        """
+        if iscoroutinefunction(job) or not callable(job):
+            raise TypeError(f"Election cannot run {job!r}: pass a function that is not async")
+
+        async def run(term: int, stopping: threading.Event) -> None:
+            job(term, stopping)
+
+        career = self._begin(run)
+        pursue = lambda: finish(self._pursue(career))  # noqa: E731
+        thread = threading.Thread(target=pursue, name=f"leader of {self.key}", daemon=True)
+        thread.start()
+        career.worker = thread
+
+    def stop(self) -> None:
+        """
+        Tell the job to stop, wait until it has returned, and resign. Any thread may call this.
+
+        A candidate that is still waiting is withdrawn, also from a call of :meth:`campaign`.
+        """
+        if (thread := self._end()) not in (None, threading.current_thread()):
+            thread.join()

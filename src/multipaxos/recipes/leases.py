@@ -32,6 +32,7 @@ from multipaxos.recipes.calls import (
     is_refusal,
     log,
 )
+from multipaxos.recipes.crowds import Signal
 from multipaxos.recipes.lock_record import text_of_hold
 from multipaxos.system.forking import tell_after_fork
 
@@ -66,7 +67,8 @@ class Hold:
     *ticket_key* is the key of an heir's ticket, which stays until the release. *anchor* is the hold
     that its key may be tied to; once it is known to be, *until* is infinite. See :mod:`.ties`.
     *listed_in* is a key that must last as long as this one, and is renewed with it. *period* is the
-    key of a period that was used up with it; see :mod:`.periods`.
+    key of a period that was used up with it; see :mod:`.periods`. The signal *ended* is set as
+    soon as the hold is given up or released, and so before anybody else can get the key.
     """
 
     key: str
@@ -80,6 +82,7 @@ class Hold:
     anchor: "Hold | None" = None
     listed_in: str | None = None
     period: "Hold | None" = None
+    ended: Signal | None = None
 
     @property
     def ends_at(self) -> float:
@@ -249,6 +252,8 @@ class Leases:
 
     def _unlist(self, hold: Hold) -> None:
         del self._holds[hold.key]
+        if hold.ended is not None:
+            hold.ended.set()
 
     # -- renewing ----------------------------------------------------------------------------------
 

@@ -13,6 +13,7 @@ from math import inf
 from typing import Any, TypeVar, Unpack, cast
 from weakref import ref
 
+from multipaxos.client.errors import ClosedError
 from multipaxos.recipes.calls import Call
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
@@ -144,7 +145,8 @@ class Fenced(Owned, ABC):
             raise RuntimeError(f"this caller is already inside a with block of {self.key!r}")
         with self._call() as call:
             hold = await self._acquire_or_renew(call, is_kept=True)
-        assert hold is not None, "there is no deadline"
+        if hold is None:
+            raise ClosedError(f"another thread or task has ended the wait for {self.key!r}")
         return hold.token
 
 
