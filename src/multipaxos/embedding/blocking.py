@@ -62,9 +62,9 @@ class BlockingReplicatedValue(BlockingMethods):
             self.stop()
             raise
 
-    def wait_until_ready(self) -> None:
+    def wait_until_ready(self, timeout_seconds: float | None = None) -> None:
         """Wait until the cluster answers. See :meth:`ReplicatedValue.wait_until_ready`."""
-        self._run(self._value.wait_until_ready)
+        self._run(lambda: self._value.wait_until_ready(timeout_seconds))
 
     def stop(self) -> None:
         """Stop the server and its thread. Open requests have an unknown outcome."""
@@ -127,6 +127,10 @@ class BlockingReplicatedValue(BlockingMethods):
     @override
     async def _reconfigure(self, change: Reconfiguration, *, force: bool) -> int:
         return self._run(lambda: self._value._reconfigure(change, force=force))  # noqa: SLF001
+
+    @property
+    def _outlasts_halts(self) -> bool:
+        return self._value._outlasts_halts  # noqa: SLF001
 
     def _running(self) -> "_LoopThread":
         if (thread := self._thread) is None:

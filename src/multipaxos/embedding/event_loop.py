@@ -8,6 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred
 
+from multipaxos.client.errors import NotReachableError
 from multipaxos.embedding.guest_reactor import Alarm, GuestReactor, Host
 from multipaxos.errors import MultipaxosError
 from multipaxos.system.forking import let_go
@@ -20,6 +21,10 @@ _reactors: dict[asyncio.AbstractEventLoop, Any] = {}
 
 class NotRunningError(MultipaxosError):
     """The embedded server is not running, or not in this process; the message says why."""
+
+
+class RestartingError(NotRunningError, NotReachableError):
+    """The embedded server has halted, but will start again. For a recipe, that is an outage."""
 
 
 class Promise(Generic[A]):

@@ -32,6 +32,11 @@ class Keeper:
         self._later = self.event_loop.later
         self._call = self._later(FIRST_REMINDER_SECONDS, self._check_vote)
 
+    @property
+    def would_restart(self) -> bool:
+        """Whether a halt of the server, past or future, is followed by a new start."""
+        return self.restart is not None and not self.server.driver.halted_for_good
+
     def halted(self, reason: str) -> None:
         """Plan a new start, unless that would only end for the same *reason*."""
         self.cancel()
@@ -50,7 +55,9 @@ class Keeper:
     def _check_vote(self) -> None:
         server = self.server
         self._call = self._later(REMINDER_SECONDS, self._check_vote)
-        if phase(server.replica) != "serving":
+        if server.contact.lost_votes():
+            self.warn(f"it does not take part: {server.why_not_ready()}")
+        elif phase(server.replica) != "serving":
             self.warn(f"it has no vote: {server.why_not_ready()}. {_how_to_get_a_vote(server)}")
         elif server.contact.why_cut_off:
             self.warn(f"it is cut off: {server.why_not_ready()}. See 'multipaxos status'")

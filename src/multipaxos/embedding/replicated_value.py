@@ -7,6 +7,7 @@ import warnings
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from math import inf
 from pathlib import Path
 from random import SystemRandom
 from typing import Any, Self, TypedDict
@@ -15,7 +16,7 @@ from typing_extensions import override
 
 from multipaxos.chain.effects import Changes
 from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
-from multipaxos.client import Change, CommandError, StaleValue
+from multipaxos.client import Change, CommandError, NotReachableError, StaleValue
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.calls import Argument, Text, as_words, get_command, result_of
 from multipaxos.client.member_list import MemberList, read_member_list
@@ -24,10 +25,11 @@ from multipaxos.client.reconfiguration import SHARE_FOR_CHECKS, Access, Reconfig
 from multipaxos.client.servers import check_timeout
 from multipaxos.client.wire import given, has_bytes, in_bytes, refusal_of
 from multipaxos.configuration.advice import with_options
-from multipaxos.configuration.config import Config, ConfigError, built_in_config, load_config
+from multipaxos.configuration.config import Config, ConfigError
 from multipaxos.configuration.toml_values import SECONDS_MAX
 from multipaxos.embedding.atomic import EmbeddedRunner
-from multipaxos.embedding.event_loop import EventLoop, NotRunningError
+from multipaxos.embedding.configured import directory_of, doubts_about, read_config
+from multipaxos.embedding.event_loop import EventLoop, NotRunningError, RestartingError
 from multipaxos.embedding.keeper import Keeper
 from multipaxos.embedding.local_watch import LocalWatch, told
 from multipaxos.front_end.commands.actions import RefusedError
@@ -47,7 +49,6 @@ from multipaxos.runtime.ports import (
     StorageOptionError,
 )
 from multipaxos.runtime.server import Server
-from multipaxos.runtime.storage import default_directory
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import Children, tell_after_fork
 from multipaxos.text_file import user_path
@@ -60,6 +61,10 @@ PREDECESSOR_SECONDS_MAX = 35.0
 """How long a start waits for another process; gunicorn gives an old worker 30 seconds to end."""
 OPTIONS_IN_PYTHON = (
     "In Python, --state-machine is state=, --storage-format is storage=, --state-dir is directory=."
+)
+USE_JOIN = (
+    "Only one process can embed a server. For several workers, or for commands beside a running "
+    "program, use multipaxos.join, which is made for that."
 )
 CHILDREN_SECONDS_MAX = 5.0
 """How long a stop waits for forked processes to let go of the server's sockets."""
@@ -129,7 +134,7 @@ class ReplicatedValue(AsyncMethods):
 
         Raises ConfigError. Pass a *reactor* only if the program has several.
         """
-        config = _read(config)
+        config = read_config(config)
         config.server(uid)
         if storage is not None and storage not in STORAGES:
             raise ConfigError(f"storage must be one of {', '.join(STORAGES)}, not {storage!r}")
@@ -141,14 +146,18 @@ class ReplicatedValue(AsyncMethods):
         self.options = ServerOptions(
             config=config,
             uid=uid,
-            directory=user_path(directory or default_directory(config.cluster)),
+            directory=user_path(directory or directory_of(config, uid)),
             storage=storage or "",
             state=_machine_name(state),
             is_master=master,
             extra=(extra,) if isinstance(extra, str) else tuple(extra),
             without=(without,) if isinstance(without, str) else tuple(without),
             trace=None if trace is None else user_path(trace),
+            transport=config.options.transport or "auto",
+            listen=config.options.listen,
         )
+        for doubt in doubts_about(self.options, has_own_directory=bool(directory)):
+            self._warn(doubt)
         self.timeout_seconds = timeout_seconds
         self.server: Server | None = None
         """The server, while it runs."""
@@ -196,11 +205,14 @@ class ReplicatedValue(AsyncMethods):
                 if self._waits_until is None and isinstance(error, HeldByOtherProcessError):
                     self._waits_until = boot_seconds() + PREDECESSOR_SECONDS_MAX
                     seconds = f"{PREDECESSOR_SECONDS_MAX:g} seconds"
-                    self._warn(f"another process has its state; waiting {seconds} for that to end")
+                    waiting = f"another process has its state; waiting {seconds} for that to end"
+                    self._warn(f"{waiting}. {USE_JOIN}")
                 # The other process may close its sockets a moment after its files.
                 if self._waits_until is None or boot_seconds() > self._waits_until:
                     if isinstance(error, StorageOptionError):
                         error.add_note(OPTIONS_IN_PYTHON)
+                    if isinstance(error, HeldByOtherProcessError):
+                        error.add_note(USE_JOIN)
                     raise
             await event_loop.sleep(PAUSE_SECONDS_MAX)
             if self._waits_until is None:
@@ -216,7 +228,8 @@ class ReplicatedValue(AsyncMethods):
         try:
             self._children = self._children or Children()
             server.listen()
-            trouble = why_unreachable(self.options.config, self.options.uid)
+            options = self.options
+            trouble = None if options.listen else why_unreachable(options.config, options.uid)
             if trouble is not None:
                 warnings.warn(f"server {self.options.uid}: {trouble}", stacklevel=4)
             for caution in server.cautions():
@@ -250,16 +263,23 @@ class ReplicatedValue(AsyncMethods):
         notice = with_options(notice, {"--config": self.options.config.path})
         _log.warning("server %s: %s", self.options.uid, notice)
 
-    async def wait_until_ready(self) -> None:
+    async def wait_until_ready(self, timeout_seconds: float | None = None) -> None:
         """
-        Wait until the cluster answers this server's requests, however long that takes.
+        Wait until the cluster answers this server's requests; by default, however long that takes.
 
         A new cluster needs all its servers once; afterwards a majority is enough. Raises
-        NotRunningError if this server stops.
+        NotReachableError after *timeout_seconds*, and NotRunningError if this server stops.
         """
+        patience = inf if timeout_seconds is None else check_timeout(timeout_seconds)
+        gives_up_at = self._running()[0].clock.seconds() + patience
         while True:
             server, event_loop = self._running()
-            seconds = self.timeout_seconds
+            seconds = min(self.timeout_seconds, gives_up_at - server.clock.seconds())
+            if seconds <= 0:
+                why = server.why_not_ready() or "the cluster has not answered"
+                raise NotReachableError(
+                    f"server {self.options.uid} is not ready after {patience:g} seconds: {why}"
+                )
             deadline = server.clock.seconds() + seconds
             if isinstance(await self._ask(self._ids.take(), BARRIER, deadline, seconds), Chosen):
                 return
@@ -421,7 +441,13 @@ class ReplicatedValue(AsyncMethods):
         return self.server, self._event_loop
 
     def _not_running(self) -> NotRunningError:
-        return NotRunningError(f"server {self.options.uid} is not running: {self._stop_reason}")
+        kind = RestartingError if self._outlasts_halts else NotRunningError
+        return kind(f"server {self.options.uid} is not running: {self._stop_reason}")
+
+    @property
+    def _outlasts_halts(self) -> bool:
+        """Whether the server runs with *restarts*, or will. Recipes then wait for it."""
+        return self._keeper is not None and self._keeper.would_restart
 
     async def _ask(
         self, request_id: RequestID, command: Command, deadline: float, seconds: float
@@ -517,9 +543,3 @@ def _machine_name(state: object) -> str:
     if state.__qualname__ != state.__name__:
         raise ConfigError(f"define the class {state.__name__} at the top level of its module")
     return f"{state.__module__}:{state.__name__}"
-
-
-def _read(config: Config | Path | str | None) -> Config:
-    if isinstance(config, Config):
-        return config
-    return built_in_config() if config is None else load_config(config)
