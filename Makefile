@@ -32,6 +32,8 @@ ignoring = $(patsubst %,--ignore=%,$(1))
 LIVE_0 := tests/live/test_redis.py tests/live/test_proxy.py
 # About half the time of tests/live.
 LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
+# The programs that use join, and its storm.
+LIVE_3 := $(wildcard tests/live/test_join*.py)
 # Half a minute of tests: the algorithm and its strategies, following the paper clause by clause.
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
@@ -40,7 +42,7 @@ SKIPPED := build/skipped.txt
 together = mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED) && \
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) $(MAKE) --no-print-directory --jobs=$(1) --output-sync=target $(2) && \
 	$(BIN)/python tools/tell-skipped.py $(SKIPPED)
-.PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage units units-1 units-2 others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 failover celery applications wheels portable browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage units units-1 units-2 others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 live-3 failover celery applications wheels portable browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -78,7 +80,7 @@ test: test-venv  ## install into .venv and run the quick checks; the first failu
 test-slow: test-venv  ## run the rest: coverage, real servers, the lab, random runs, explorations, the proof and the course
 	@$(MAKE) --no-print-directory bytecode
 	@# The tests of real servers often wait, so they run beside a job for each core.
-	+@$(call together,4,live-2 live-1 coverage attacks browser slow others teaching-2 teaching-1 simulated)
+	+@$(call together,4,live-2 live-1 live-3 coverage attacks browser slow others teaching-2 teaching-1 simulated)
 
 check: test  ## run everything that CI runs: test, and then test-slow
 	@$(MAKE) --no-print-directory test-slow
@@ -143,7 +145,7 @@ teaching-2: test-venv
 attacks: test-venv  ## explore exhaustively, test the random simulator, and find every planted bug
 	$(BIN)/pytest $(ATTACKS)
 
-live: live-0 live-1 live-2  ## run the tests with real processes and sockets; --jobs=2 halves the time
+live: live-0 live-1 live-2 live-3  ## run the tests with real processes and sockets; --jobs=2 halves the time
 
 live-0: test-venv
 	$(BIN)/pytest $(LIVE_0)
@@ -152,7 +154,10 @@ live-1: test-venv
 	$(BIN)/pytest $(LIVE_1)
 
 live-2: test-venv
-	$(BIN)/pytest tests/live $(call ignoring,$(LIVE_0) $(LIVE_1))
+	$(BIN)/pytest tests/live $(call ignoring,$(LIVE_0) $(LIVE_1) $(LIVE_3))
+
+live-3: test-venv
+	$(BIN)/pytest $(LIVE_3)
 
 browser: test-venv  ## test the lab in a real browser, if there is one
 	$(BIN)/pytest tests/browser

@@ -54,7 +54,8 @@ def pytest_configure(config: pytest.Config) -> None:
     for number in (signal.SIGQUIT, signal.SIGTERM, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
         signal.signal(number, signal.SIG_DFL)
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    os.environ.pop("MULTIPAXOS_CONFIG", None)  # It may name a cluster with real data.
+    for name in ("CONFIG", "PEERS", "ME", "SECRET", "STATE_DIR", "STOPPED"):
+        os.environ.pop(f"MULTIPAXOS_{name}", None)  # They may name a cluster with real data.
     os.environ["XDG_STATE_HOME"] = tempfile.mkdtemp()  # Clients write down recoveries there.
     atexit.register(shutil.rmtree, os.environ["XDG_STATE_HOME"], ignore_errors=True)
     os.environ.pop("GLIBC_TUNABLES", None)  # The Makefile sets it for this process only.

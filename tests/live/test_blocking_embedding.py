@@ -201,6 +201,7 @@ def test_a_start_waits_for_the_process_that_it_replaces(
                 new.start()
         starting = pool.submit(new.start)
         assert wait_until(lambda: "waiting 35 seconds" in caplog.text, seconds=WAIT_SECONDS_MAX)
+        assert "use multipaxos.join, which is made for that" in caplog.text
 
     starting.result()
     assert new.get("k") == "old"

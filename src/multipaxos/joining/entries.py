@@ -36,16 +36,19 @@ class Entry:
         """
         The name of the entry's server. It is stored in the cluster, so this rule must never change.
 
-        >>> Entry("app-0").uid, Entry("app-0.app").uid
-        ('app-0', 'app-0-2289e9')
+        >>> Entry("app-0").uid, Entry("app-0.app").uid, Entry("billing-service-10.billing").uid
+        ('app-0', 'app-0-2289e9', 'billin-10-164024')
         """
         if self.port == CLIENT_PORT and is_uid(self.host):
             return self.host
-        name = self.host if self.is_numeric else self.host.partition(".")[0]
-        # The end of a name is kept, because it has the replica's number.
-        end = re.sub(r"[.:]", "-", name)[-UID_NAME_LENGTH:].lstrip("-")
+        if self.is_numeric:
+            name = "ip-" + re.split(r"[.:]", self.host)[-1]
+        else:
+            label = self.host.partition(".")[0]
+            number = re.findall(r"-?[0-9]{1,4}$|$", label)[0]
+            name = label.removesuffix(number)[: UID_NAME_LENGTH - len(number)].rstrip("-") + number
         digest = sha256(f"{self.host} {self.port}".encode()).hexdigest()
-        return f"{end}-{digest[:UID_DIGEST_LENGTH]}"
+        return f"{name}-{digest[:UID_DIGEST_LENGTH]}"
 
     @property
     def server(self) -> ServerConfig:

@@ -4,7 +4,7 @@ import os
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import partial
 from hashlib import sha256
 from importlib.metadata import version
 from pathlib import Path
@@ -25,6 +25,8 @@ Texts: TypeAlias = str | Sequence[str]
 CLUSTER = "joined"
 """The name of every joined cluster. Their secrets keep the clusters apart."""
 PRIVATE_DIRECTORY = ".multipaxos"
+FINGERPRINT_BYTES = 7
+"""The fingerprint is a position in a file, so it must be well below 2**63."""
 SECRET_LENGTH_MIN = 32
 HOW_TO_GENERATE = 'generate one with: python -c "import secrets; print(secrets.token_hex(32))"'
 VARIABLES = {
@@ -49,12 +51,14 @@ class Settings:
     directory: Path
     is_stopped: bool = False
     """Whether the operator wants no server to run."""
+    release: str = ""
+    """The release of this package, as it was when the process joined."""
 
-    @cached_property
+    @property
     def fingerprint(self) -> int:
         """A number that is equal for all processes that would start the same server."""
-        described = repr((version("multipaxos"), [*map(str, self.entries)], self.secrets))
-        return int.from_bytes(sha256(described.encode()).digest()[:7])
+        described = repr((self.release, [*map(str, self.entries)], self.secrets))
+        return int.from_bytes(sha256(described.encode()).digest()[:FINGERPRINT_BYTES])
 
 
 def read_settings(
@@ -75,7 +79,14 @@ def read_settings(
     path = _given("directory", directory, _read_directory)
     if keys is None or path is None:
         keys, path = _for_loopback(entries, own, keys, path)
-    return Settings(entries=entries, me=own, secrets=keys, directory=path, is_stopped=_is_stopped())
+    return Settings(
+        entries=entries,
+        me=own,
+        secrets=keys,
+        directory=path,
+        is_stopped=_is_stopped(),
+        release=version("multipaxos"),
+    )
 
 
 def _given(name: str, argument: object, read: Callable[[Any, str], T]) -> T | None:

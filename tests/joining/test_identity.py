@@ -1,0 +1,123 @@
+"""Which entry a replica takes itself for, and when its server may start."""
+
+import socket
+from pathlib import Path
+
+import pytest
+
+from multipaxos import BadArgumentError, ConfigError, join
+from multipaxos.joining import identity
+from multipaxos.joining.entries import Entry, Lookup
+from multipaxos.joining.identity import NoVoter, check_startable, find_own
+from multipaxos.joining.settings import read_settings
+
+HERE, ELSEWHERE = Lookup(here=("10.0.0.1",)), Lookup(elsewhere=("10.0.0.2",))
+SECRET = "s" * 32
+
+
+class Machine:
+    """A machine with a host name, a view of DNS and a *directory*."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory, self.name = directory, "4f1c0de"
+        self.dns: dict[str, Lookup] = {}
+
+    def find(self, peers: str, me: str | None = None) -> Entry | NoVoter:
+        """Return what a replica on this machine takes itself for."""
+        return find_own(read_settings(peers, me, SECRET, self.directory))
+
+    def own(self, entry: str) -> None:
+        """Let the directory belong to *entry*."""
+        (self.directory / "replica").write_text(f"{entry}\n")
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+    """Return a machine on which no name resolves."""
+    made = Machine(tmp_path)
+    monkeypatch.setattr(socket, "gethostname", lambda: made.name)
+    monkeypatch.setattr(identity, "look_up", lambda entry: made.dns.get(entry.host, Lookup()))
+    return made
+
+
+def test_the_host_name_decides_before_any_address(machine: Machine) -> None:
+    """A pod may get the address that DNS still has for another pod."""
+    machine.name, machine.dns = "APP-1", {"app-10.app": HERE}
+
+    assert machine.find("app-1.app, app-10.app") == Entry("app-1.app")
+
+
+def test_a_replica_keeps_looking_while_names_do_not_resolve(machine: Machine) -> None:
+    """Its reason names the entry that may be mistyped."""
+    machine.dns = {"app-0": ELSEWHERE}
+    unsure = machine.find("app-0, ap-1")
+    machine.dns["ap-1"] = ELSEWHERE
+    sure = machine.find("app-0, ap-1")
+    machine.dns["ap-1"] = HERE
+
+    assert isinstance(unsure, NoVoter)
+    assert isinstance(sure, NoVoter)
+    assert (unsure.is_certain, sure.is_certain) == (False, True)
+    assert "unless it is ap-1" in unsure.reason
+    assert machine.find("app-0, ap-1") == Entry("ap-1")
+
+
+def test_two_entries_on_one_machine_need_me(machine: Machine) -> None:
+    """Unless the directory belongs to one of them already."""
+    machine.dns = {"a": HERE, "b": HERE}
+    with pytest.raises(ConfigError, match="a, b are all on this machine: pass me"):
+        machine.find("a, b")
+
+    assert machine.find("a, b", me="b") == Entry("b")
+    assert machine.find("a, b", me="c") == NoVoter("c is not among a, b")
+    machine.own("a")
+    assert machine.find("a, b") == Entry("a")
+
+
+def test_a_respelled_name_or_a_shared_volume_is_refused(machine: Machine) -> None:
+    """If the replica knows its name without DNS, ``join`` itself raises."""
+    machine.own("app-0")
+    machine.dns = {"app-0.app": HERE}
+    both = r"belongs to app-0, but this replica is app-0\.app"
+
+    with pytest.raises(ConfigError, match=both):
+        machine.find("app-0.app")
+    with pytest.raises(BadArgumentError, match=both):
+        join("app-0.app", me="app-0.app", secret=SECRET, directory=machine.directory)
+
+
+@pytest.mark.parametrize("me", [None, "app-2"])
+def test_a_voter_that_has_left_the_list_keeps_its_server(machine: Machine, me: str | None) -> None:
+    """It may still be a member."""
+    machine.own("app-2")
+
+    assert machine.find("app-0, app-1", me) == Entry("app-2")
+
+
+@pytest.mark.parametrize(
+    "found, said",
+    [
+        (Lookup(), "does not resolve yet"),
+        (ELSEWHERE, "is at 10.0.0.2, which is not this machine"),
+        (Lookup(HERE.here, ELSEWHERE.elsewhere), "stands for several replicas"),
+    ],
+)
+def test_a_server_starts_only_where_its_name_leads(
+    machine: Machine, found: Lookup, said: str
+) -> None:
+    """Otherwise each replica of a scaled service would found a cluster."""
+    machine.dns = {"app": found}
+    with pytest.raises(ConfigError, match=said):
+        check_startable(machine.directory, Entry("app"))
+
+    machine.dns = {"app": HERE}
+    check_startable(machine.directory, Entry("app"))
+
+
+def test_a_server_that_has_stopped_for_good_stays_down(machine: Machine) -> None:
+    """The error has the reason, and the command that clears it."""
+    machine.dns = {"app": HERE}
+    (stopped := machine.directory / "app.stopped").write_text("Its state differs.")
+
+    with pytest.raises(ConfigError, match=f"Its state differs. When .* 'rm {stopped}'"):
+        check_startable(machine.directory, Entry("app"))

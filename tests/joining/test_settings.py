@@ -1,0 +1,171 @@
+"""The arguments of ``join``, and the names and keys that follow from them."""
+
+import ssl
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cryptography import x509
+
+from multipaxos import BadArgumentError, join, join_async
+from multipaxos.configuration.certificates import why_untrusted
+from multipaxos.configuration.cluster_key import names_of, read_keys
+from multipaxos.configuration.config import load_config
+from multipaxos.configuration.limits import is_uid
+from multipaxos.joining.entries import Entry, read_entry
+from multipaxos.joining.files import write_files
+from multipaxos.joining.settings import Settings, read_settings
+
+OLD, NEW = "o" * 32, "n" * 32
+GOOD: dict[str, Any] = {"peers": "app-0, app-1", "me": None, "secret": OLD, "directory": "data"}
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.mark.parametrize(
+    "wrong, said",
+    [
+        ({"peers": None}, "the list of replicas is missing"),
+        ({"peers": " , "}, "1 to 9 voters, not 0"),
+        ({"peers": [f"app-{n}" for n in range(30)]}, "Any further replica is a client"),
+        ({"peers": "app-0, APP-0:7001"}, "has app-0 twice"),
+        ({"peers": "app:7001, app:7101"}, "every address may be used only once"),
+        ({"peers": "app:65500"}, "at most 65435"),
+        ({"peers": "app-0 app-1"}, "neither a host name nor an address"),
+        ({"peers": "0.0.0.0"}, "means all of them"),  # noqa: S104
+        ({"peers": "10.0.0.1, [2001:db8::1]"}, "use the same kind for all"),
+        ({"peers": 3}, "a text or a list of texts, not int"),
+        ({"me": 0}, "me must be a text"),
+        ({"secret": None}, "need a secret.*token_hex"),
+        ({"secret": "hunter2"}, "at least 32 characters"),
+        ({"secret": f"{OLD},short"}, "at least 32 characters"),
+        ({"secret": OLD.encode()}, "not bytes"),
+        ({"directory": None}, "needs a directory"),
+        ({"directory": ""}, "the path of a directory"),
+        ({"directory": "/dev/null/data"}, "directory cannot be used"),
+        ({"peers": "localhost:1, localhost:2", "directory": None}, "pass me"),
+        ({"timeout_seconds": 0}, "positive number"),
+    ],
+)
+def test_a_wrong_argument_is_named_at_once(wrong: dict[str, Any], said: str) -> None:
+    """No error shows a secret, and no file is left behind."""
+    for function in (join, join_async):
+        with pytest.raises(BadArgumentError, match=said) as caught:
+            function(**GOOD | wrong)
+
+        assert OLD not in str(caught.value)
+        assert "hunter2" not in str(caught.value)
+    assert [*Path().iterdir()] == []
+
+
+@pytest.mark.parametrize(
+    "name, variable, same, other",
+    [
+        ("peers", "PEERS", "App-1:7001,app-0,\n", "app-0"),
+        ("me", "ME", "app-0:7001", "app-1"),
+        ("secret", "SECRET", f"{OLD}\n", NEW),
+        ("directory", "STATE_DIR", "./data/", "other"),
+    ],
+)
+def test_a_variable_replaces_its_argument_but_must_not_differ(
+    monkeypatch: pytest.MonkeyPatch, name: str, variable: str, same: str, other: str
+) -> None:
+    """Spelling and order do not matter."""
+    given = GOOD | {"me": "app-0"}
+    expected = read_settings(**given)
+
+    monkeypatch.setenv(f"MULTIPAXOS_{variable}", same)
+    assert read_settings(**given) == read_settings(**given | {name: None}) == expected
+
+    monkeypatch.setenv(f"MULTIPAXOS_{variable}", other)
+    with pytest.raises(BadArgumentError, match=f"{name} and the variable MULTIPAXOS_{variable}"):
+        join(**given)
+
+
+def test_a_lone_localhost_keeps_a_private_secret_of_its_own() -> None:
+    """Git ignores it, and another directory gets another."""
+    first, again = (read_settings("localhost", None, None, None) for _ in range(2))
+
+    assert first == again
+    assert first.directory == Path(".multipaxos").absolute()
+    assert Path(".multipaxos/secret").stat().st_mode & 0o077 == 0
+    assert Path(".multipaxos/.gitignore").read_text() == "*\n"
+    assert read_settings("localhost", None, None, "other").secrets != first.secrets
+
+
+def test_the_names_of_servers_never_change() -> None:
+    """They are stored in clusters. Entries that differ in their domain or port differ in these."""
+    uids = {
+        "app-0": "app-0",
+        "App-0:7001": "app-0",
+        "app-0:7002": "app-0-1e3e18",
+        "app-0.app": "app-0-2289e9",
+        "app-0.other": "app-0-7ee9a3",
+        "billing-service-10.billing": "billin-10-164024",
+        "192.168.100.200": "ip-200-d4ddf2",
+        "[2001:db8::1]": "ip-1-4d5c56",
+    }
+
+    assert {entry: read_entry(entry, "entry").uid for entry in uids} == uids
+    assert all(map(is_uid, uids.values()))
+
+
+def written(secrets: str, own: str) -> Path:
+    """Return a directory with the files of the server *own*."""
+    settings = read_settings("app-0, app-1", own, secrets, f"{own} {secrets}")
+    settings.directory.mkdir(exist_ok=True)
+    write_files(settings, settings.me)
+    return settings.directory
+
+
+def test_the_keys_of_a_secret_never_change() -> None:
+    """Replicas of two releases must understand each other. Servers prefer the last key."""
+    directory = written(f"{NEW},{OLD}", "app-0")
+    context = ssl.create_default_context(cafile=directory / "ca.pem")
+    ca = x509.load_pem_x509_certificate((directory / "ca.pem").read_bytes())
+
+    assert names_of(read_keys(directory / "cluster.key")) == ["405baebf", "ae90d4bc"]
+    assert ca.subject.rfc4514_string() == "CN=multipaxos CA of joined ae90d4bc"
+    assert ca.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value.digest.hex() == (
+        "6be6b313a039b9f8957d463405065924fc351c86"
+    )
+    assert {each["notAfter"] for each in context.get_ca_certs()} == {"Dec 31 23:59:59 9999 GMT"}
+
+
+@pytest.mark.parametrize(
+    "server, client, is_trusted",
+    [
+        (OLD, f"{OLD},{NEW}", True),
+        (f"{OLD},{NEW}", f"{NEW},{OLD}", True),
+        (f"{NEW},{OLD}", NEW, True),
+        (OLD, NEW, False),
+    ],
+    ids=["first", "second", "third", "at once"],
+)
+def test_replicas_trust_each_other_during_each_deployment_of_a_secret(
+    server: str, client: str, is_trusted: bool
+) -> None:
+    """In both directions."""
+    for shown, trusting in ((server, client), (client, server)):
+        certificate, ca = written(shown, "app-0") / "replica.pem", written(trusting, "app-1")
+
+        why_not = why_untrusted(certificate, certificate, ca=ca / "ca.pem", host="app-0")
+
+        assert (why_not is None) == is_trusted
+
+
+def test_the_configuration_is_secured_and_holds_the_version() -> None:
+    """It names the state directory, and also an own server that has left the list."""
+    settings = Settings(entries=(Entry("app-0"),), me=None, secrets=(OLD,), directory=Path.cwd())
+
+    write_files(settings, Entry("app-1"))
+
+    config = load_config(Path.cwd() / "cluster.toml")
+    assert config.tls is not None
+    assert None not in (config.tls.client_ca_file, config.cluster_key_file)
+    assert (config.hold_version, config.options.state_dir) == (True, Path.cwd())
+    assert [str(server.peer) for server in config.servers.values()] == ["app-0:7101", "app-1:7101"]
+    assert {path.stat().st_mode & 0o077 for path in Path().iterdir()} == {0}

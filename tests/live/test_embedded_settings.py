@@ -1,0 +1,163 @@
+"""An embedded server's configuration, its patience, and the recipes on it through a restart."""
+
+import socket
+import threading
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from queue import SimpleQueue
+from typing import Any
+
+import pytest
+from tests.live.cluster import WAIT_SECONDS_MAX
+from tests.live.test_blocking_embedding import server
+from tests.live.test_embedding import config
+
+from multipaxos import (
+    BlockingReplicatedValue,
+    Config,
+    ConfigError,
+    NotReachableError,
+    NotRunningError,
+    StorageError,
+)
+from multipaxos.chain.settings import Settings
+from multipaxos.configuration.config import Address, ServerConfig, built_in_config
+from multipaxos.configuration.server_defaults import ServerDefaults
+from multipaxos.embedding import keeper
+from multipaxos.instruments.cli.processes import wait_until
+from multipaxos.recipes import Configuration, Election, Lock, Queue
+from multipaxos.runtime.storage import LogStorage
+
+pytestmark = pytest.mark.live
+
+A, B, _ = built_in_config().servers.values()
+
+
+@pytest.mark.parametrize(
+    "wrong, said",
+    [
+        ({"cluster": "my shop"}, "cluster must be 1 to 32 letters"),
+        ({"servers": {"A": A, "web-1.web": B}}, "not a valid server name"),
+        ({"servers": [A, B]}, "servers must be a dict"),
+        ({"servers": {"A": replace(A, peer="host:7101")}}, "peer must be an Address"),  # type: ignore[arg-type]
+        ({"settings": Settings(lease_seconds="2")}, "lease_seconds must be a number"),  # type: ignore[arg-type]
+    ],
+)
+def test_a_configuration_that_cannot_work_is_refused(wrong: dict[str, Any], said: str) -> None:
+    """Its servers would wait for each other for ever, or crash later."""
+    with pytest.raises(ConfigError, match=said):
+        BlockingReplicatedValue("A", replace(built_in_config(), **wrong))
+
+
+@pytest.mark.parametrize(
+    "odd, said",
+    [
+        ({"cluster": "my shop", "servers": {"A": A}}, "cluster must be 1 to 32 letters"),
+        ({"servers": {"A": B}}, "has the uid 'B'"),
+        ({"servers": {"A": A, "B": replace(B, peer=A.peer)}}, "may be used only once"),
+        (
+            {"servers": {"A": replace(A, client=Address(host="0.0.0.0", port=1))}},  # noqa: S104
+            "means all of them",
+        ),
+        ({"settings": Settings(lease_seconds=0.2)}, "renewal_head_start_seconds must be below"),
+        ({"history_max": -1}, "links_max must be a whole number"),
+        ({"options": ServerDefaults(elect_master=True)}, "ignores options.elect_master"),
+        ({"options": ServerDefaults(state_machine="dictionary")}, "ignores options.state_machine"),
+    ],
+)
+def test_a_configuration_that_may_work_gets_a_warning(
+    odd: dict[str, Any], said: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """An ordinary configuration gets none."""
+    BlockingReplicatedValue("A", built_in_config())
+    assert not caplog.text
+
+    BlockingReplicatedValue("A", replace(built_in_config(), **odd))
+
+    assert said in caplog.text
+
+
+def test_state_dir_is_obeyed_unless_an_earlier_release_has_left_a_state(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Release 0.9.0 kept the state in the default directory, whatever the configuration said."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    plain = config("A")
+    named = replace(plain, options=ServerDefaults(state_dir=tmp_path / "volume"))
+
+    def swap(common: Config, text: str) -> Any:
+        with BlockingReplicatedValue("A", common, timeout_seconds=WAIT_SECONDS_MAX) as store:
+            return store.call("GETSET", "key", text)
+
+    assert swap(named, "in the volume") is None
+    assert (tmp_path / "volume/A.state").exists()
+    assert swap(plain, "at home") is None
+    assert "state_dir" not in caplog.text
+
+    assert swap(named, "again") == "at home"
+    assert "ignores options.state_dir, because it has a state in" in caplog.text
+
+
+def test_listen_is_obeyed(tmp_path: Path) -> None:
+    """The server listens there instead of at its configured address."""
+    own = config("A").server("A")
+    peer, client = (replace(address, host="127.0.0.2") for address in (own.peer, own.client))
+    servers = {"A": ServerConfig(uid="A", peer=peer, client=client)}
+    common = Config(cluster="main", servers=servers, options=ServerDefaults(listen="127.0.0.1"))
+
+    with server(tmp_path, "A", common), socket.create_connection(own.client.endpoint) as connection:
+        connection.sendall(b"PING\r\n")
+
+        assert connection.recv(10) == b"+PONG\r\n"
+
+
+def test_waiting_until_ready_ends_after_its_timeout(tmp_path: Path) -> None:
+    """The error names the missing servers."""
+    with (
+        server(tmp_path, "A", config()) as store,
+        pytest.raises(NotReachableError, match="is waiting for B, C"),
+    ):
+        store.wait_until_ready(timeout_seconds=0.1)
+
+
+def test_recipes_carry_on_after_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A view follows again, and those who wait without a timeout go on waiting."""
+    monkeypatch.setattr(keeper, "RESTART_SECONDS", 0.5)
+    halts: SimpleQueue[str] = SimpleQueue()
+    seen: SimpleQueue[Any] = SimpleQueue()
+
+    def fail(*_: object) -> None:
+        raise StorageError("the disk is full")
+
+    with server(tmp_path, "A", config("A"), restarts=True, on_halt=halts.put) as store:
+        view = Configuration(store, "settings/", on_change=lambda _, text: seen.put(text))
+        lock, leader = (
+            kind(store, key=kind.__name__, lease_seconds=600) for kind in (Lock, Election)
+        )
+        lock.acquire()
+        leader.campaign()
+        waits = [
+            lambda: Lock(store, key="Lock").acquire(),
+            lambda: bool(Election(store, key="Election").campaign()),
+            lambda: Queue(store, key="queue").take() is not None,
+        ]
+        for wait in waits:
+            threading.Thread(target=lambda it=wait: seen.put(it()), daemon=True).start()
+        while len(store.call("KEYS", "*#line")) < len(waits):
+            pass
+
+        with monkeypatch.context() as patch:
+            patch.setattr(LogStorage, "save", fail)
+            with suppress(NotRunningError):
+                store.execute("SET", "settings/colour", "red")
+            halts.get(timeout=WAIT_SECONDS_MAX)
+        wait_until(lambda: store.is_running, seconds=WAIT_SECONDS_MAX)
+        store.set("settings/colour", "blue")
+        lock.release()
+        leader.resign()
+        Queue(store, key="queue").put("item")
+
+        found = [seen.get(timeout=WAIT_SECONDS_MAX) for _ in range(4)]
+        assert (sorted(map(str, found)), view["colour"]) == (["True"] * 3 + ["blue"], "blue")
+        view.close()

@@ -1,0 +1,268 @@
+"""The applications and the procedures of docs/join.md, as they are written there."""
+
+import os
+import re
+import shlex
+import shutil
+import signal
+from collections.abc import Iterable
+
+import pytest
+from tests.docs.commands import TypedCommand, steps_of
+from tests.docs.documents import blocks_in, files_at, section
+from tests.live.joined import SECRET, Machine, Program, machine, post, until
+
+from multipaxos.joining.entries import read_entry
+
+__all__ = ["machine"]
+
+pytestmark = pytest.mark.live
+
+GUIDE = "docs/join.md"
+COUNTING = """
+import time, uuid
+from multipaxos import ClientError, join
+
+store, key = join(timeout_seconds=2), uuid.uuid4().hex
+while True:
+    try:
+        store.set(key, "written")
+        print("wrote", key, "and read", store.get("kept"))
+    except ClientError as error:
+        print("error:", error)
+    time.sleep(0.3)
+"""
+
+
+def steps_under(heading: str) -> list[TypedCommand]:
+    """Return the commands of the first session below *heading*."""
+    text = section(GUIDE, heading)
+    sessions = (each for each in blocks_in(GUIDE) if each.kind == "console join")
+    return [*steps_of(min((s for s in sessions if s.text in text), key=lambda s: s.line))]
+
+
+# ------------------------------------------------------------------------------- the applications
+
+
+class Site:
+    """The guide's files in a folder, and the ports that stand for those of the guide."""
+
+    def __init__(self, machine: Machine) -> None:
+        self.machine, self.port = machine, machine.port()
+        self.peers = f"localhost:{machine.port()}"
+        machine.start("-m", "django", "startproject", "hall", ".").finish()
+        for name, text in files_at(blocks_in(GUIDE)[-1]).items():
+            (machine.folder / name).write_text(text)
+
+    def start(self, command: str) -> Program:
+        """Start a *command* of the guide."""
+        variable, program, *words = shlex.split(command.replace("8000", str(self.port)))
+        assert variable == "MULTIPAXOS_PEERS=localhost"
+        module = [] if program == "python" else ["-m", program]
+        return self.machine.start(*module, *words, peers=self.peers)
+
+    def follow(self, steps: Iterable[TypedCommand]) -> None:
+        """Type the commands, and compare what they print."""
+        for step in steps:
+            if step.command.startswith("curl"):
+                _, url, _, body = shlex.split(step.command)
+                printed = until(lambda: post(self.port, url[url.index("/") :], body))  # noqa: B023
+            else:
+                printed = self.start(step.command).finish()
+            assert printed.splitlines() == step.output
+
+
+@pytest.mark.parametrize("heading", ["## With FastAPI", "## With Django"])
+def test_an_application_serves_and_its_leader_is_replaced(machine: Machine, heading: str) -> None:
+    """After Ctrl+C, nothing is left running."""
+    site, (start, *steps) = Site(machine), steps_under(heading)
+    web = site.start(start.command)
+    site.follow(steps)
+    web.wait_for("report: 1 sold")
+
+    ask = "from hall.shared import election; print('leader:', election.leader())"
+    said = machine.start("-c", ask, peers=site.peers).finish()
+    os.kill(int(said.rpartition(":")[2]), signal.SIGKILL)
+    until(lambda: post(site.port, "/seats/7G", '{"who": "Bob"}'))
+
+    web.wait_for("report: 2 sold")
+    web.interrupt()
+    until(lambda: machine.server() is None)
+
+
+@pytest.mark.parametrize(
+    "command, module",
+    [
+        ("uvicorn app:app --reload --port 8000", "app.py"),
+        ("python manage.py runserver 8000", "hall/shared.py"),
+    ],
+)
+def test_a_development_server_reloads(machine: Machine, command: str, module: str) -> None:
+    """The new code leads, and finds the data of the old code."""
+    site = Site(machine)
+    web = site.start(f"MULTIPAXOS_PEERS=localhost {command}")
+    until(lambda: post(site.port, "/seats/7F", '{"who": "Ada"}'))
+    web.wait_for("report: 1 sold")
+
+    path = machine.folder / module
+    path.write_text(path.read_text().replace('"report:"', '"news:"'))
+
+    web.wait_for("news: 1 sold")
+    web.interrupt()
+
+
+def test_pytest_runs_beside_the_application(machine: Machine) -> None:
+    """Its tests share the application's data, or have their own if the variables say so."""
+    site = Site(machine)
+    site.start(steps_under("## With Django")[0].command)
+    until(lambda: post(site.port, "/seats/7F", '{"who": "Ada"}'))
+    (machine.folder / "test_hall.py").write_text(
+        "import asyncio, app\n"
+        "app.store.timeout_seconds = 100\n"
+        "def test_one(): print('sold:', asyncio.run(app.sold()))\n"
+        "def test_two(): asyncio.run(app.post_export())\n"
+    )
+    run = "-m", "pytest", "-s", "test_hall.py"
+
+    assert "sold: ['7F']" in machine.start(*run, peers=site.peers).finish()
+    apart = {"peers": f"localhost:{machine.port()}", "state_dir": "tests-data"}
+    assert "sold: []" in machine.start(*run, **apart).finish()
+
+
+# --------------------------------------------------------------------------------- the procedures
+
+
+class Deployment:
+    """Replicas with the guide's names. Each has a port on loopback in place of a host."""
+
+    def __init__(self, machine: Machine, voters: int) -> None:
+        self.machine = machine
+        self.entries = {f"app-{n}": f"127.0.0.1:{machine.port()}" for n in range(5)}
+        self.running: dict[str, Program] = {}
+        self.deploy(voters, voters)
+        self.wait_until_written("None")
+        self.command("multipaxos set kept yes")
+
+    def deploy(self, replicas: int, voters: int, **variables: str) -> None:
+        """Run this many *replicas*, of which the first *voters* are listed."""
+        peers = ",".join([*self.entries.values()][:voters])
+        for name in [*self.entries][:replicas]:
+            if name in self.running:
+                self.running[name].kill()
+            own = {"peers": peers, "me": self.entries[name], "state_dir": name, "secret": SECRET}
+            self.running[name] = self.machine.start("-c", COUNTING, **own, **variables)
+
+    def lose(self, *names: str) -> None:
+        """Stop these replicas, and delete their volumes."""
+        for name in names:
+            self.running.pop(name).kill()
+        for name in names:
+            if self.machine.server(name):
+                self.machine.kill_server(name)
+            shutil.rmtree(self.machine.folder / name)
+
+    def uid(self, name: str) -> str:
+        """Return the name of the server of the replica *name*."""
+        return read_entry(self.entries[name], name).uid
+
+    def spelled(self, command: str) -> str:
+        """Return *command* with the names that the servers have here."""
+        return re.sub(r"app-\d", lambda name: self.uid(name[0]), command)
+
+    def start(self, command: str) -> Program:
+        """Start a *command* of the guide in the first replica."""
+        return self.machine.start("-m", *self.spelled(command).split(), config="app-0/cluster.toml")
+
+    def command(self, command: str) -> str:
+        """Return what a *command* prints, which must succeed."""
+        return self.start(command).finish()
+
+    def follow(self, heading: str) -> None:
+        """Type the commands below *heading*."""
+        for step in steps_under(heading):
+            self.command(step.command)
+
+    def wait_until_written(self, kept: str = "yes") -> None:
+        """Wait until each replica writes again, and reads the value that was *kept*."""
+        for program in self.running.values():
+            text = f"and read {kept}"
+            program.wait_for(text, program.printed.count(text) + 1)
+
+    def wait_until_serving(self, voters: int) -> None:
+        """Wait until exactly the first *voters* are members, and serve."""
+        uids = sorted(map(self.uid, [*self.entries][:voters]))
+
+        def serving() -> list[str]:
+            (status := self.start("multipaxos status")).process.wait()
+            return sorted(re.findall(r"(?m)^(\S+) +serving", status.printed))
+
+        until(lambda: serving() == uids)
+        assert (
+            sorted(re.findall(r"(?m)^(\S+) +a member", self.command("multipaxos members"))) == uids
+        )
+        self.wait_until_written()
+
+
+def test_one_voter_grows_to_three_and_five_and_shrinks_to_one(machine: Machine) -> None:
+    """The log prints the commands, and the servers of the removed voters end."""
+    deployment = Deployment(machine, voters=1)
+
+    deployment.deploy(3, voters=3)
+    deployment.running["app-0"].wait_for(deployment.spelled("multipaxos members add app-2 --conf"))
+    deployment.follow("### Add voters")
+    deployment.wait_until_serving(3)
+
+    deployment.deploy(5, voters=5)
+    deployment.running["app-0"].wait_for(deployment.spelled("multipaxos members add app-4"))
+    for name in ("app-3", "app-4"):
+        deployment.command(f"multipaxos members add {name}")
+    deployment.wait_until_serving(5)
+
+    deployment.deploy(5, voters=1)
+    deployment.running["app-0"].wait_for(deployment.spelled("multipaxos members remove app-4"))
+    deployment.wait_until_serving(5)
+    deployment.follow("### Remove voters")
+    for name in [*deployment.entries][1:]:
+        deployment.running[name].wait_for("is neither on the list nor a member")
+        assert machine.server(name) is None
+    deployment.wait_until_serving(1)
+    deployment.follow("### Change the release")
+
+
+def test_a_backup_is_restored_onto_empty_volumes(machine: Machine) -> None:
+    """A replica that is only a client runs on, and follows the restored cluster."""
+    deployment = Deployment(machine, voters=3)
+    deployment.deploy(4, voters=3)
+    deployment.wait_until_serving(3)
+    deployment.follow("## Operate it")
+    deployment.command("multipaxos set kept no")
+
+    deployment.lose("app-0", "app-1", "app-2")
+    deployment.deploy(3, voters=3, stopped="1")
+    deployment.running["app-0"].wait_for("error: this replica runs no server: MULTIPAXOS_STOPPED")
+    deployment.follow("### Restore a backup")
+    deployment.deploy(3, voters=3)
+
+    deployment.wait_until_serving(3)
+    assert (machine.folder / "app-3/cluster.chains").exists()
+
+
+def test_three_voters_return_after_two_volumes_are_lost(machine: Machine) -> None:
+    """The log, the calls and status say what has happened, and how to go on."""
+    deployment = Deployment(machine, voters=3)
+    deployment.wait_until_serving(3)
+
+    deployment.lose("app-1", "app-2")
+    deployment.deploy(3, voters=3)
+    for program in deployment.running.values():
+        until(lambda: re.search("(?m)^server .* waiting cannot help", program.printed))  # noqa: B023
+        until(lambda: re.search("(?m)^error: .* waiting cannot help", program.printed))  # noqa: B023
+    assert "waiting cannot help" in deployment.command("multipaxos status")
+    deployment.follow("### When two of three volumes are lost")
+    for name in ("app-1", "app-2"):
+        deployment.running[name].wait_for("a restart alone would not help")
+        for path in machine.folder.glob(f"{name}/{deployment.uid(name)}.*"):
+            path.unlink()
+    deployment.follow("### Add voters")
+
+    deployment.wait_until_serving(3)

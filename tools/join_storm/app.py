@@ -1,0 +1,63 @@
+"""The web application of the storm. It counts each request once, and its leader writes a diary."""
+
+import json
+import logging
+import os
+import socket
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from multipaxos import ClientError, ReplicatedDict, UnknownOutcomeError, join
+from multipaxos.recipes import Election
+
+logging.basicConfig(level="INFO", format="%(asctime)s %(process)d %(levelname)s %(message)s")
+
+store = join()
+receipts = ReplicatedDict(store, "receipts/", type=int)
+fence = ReplicatedDict(store, "fence/", type=int)
+election = Election(store, key="leader", lease_seconds=4)
+
+
+@store.atomic
+def count(receipt: str) -> None:
+    """Count a request. If that is applied twice, its receipt shows it."""
+    receipts[receipt] = receipts.get(receipt, 0) + 1
+
+
+@store.atomic
+def write_fenced(term: int) -> int | None:
+    """Return the number of this write, or None if a later term has written before."""
+    if term < fence.get("term", 0):
+        return None
+    fence["term"], fence["writes"] = term, fence.get("writes", 0) + 1
+    return fence["writes"]
+
+
+def lead(term: int, stopping: threading.Event) -> None:
+    """Write in this *term*, and note each outcome in a file that all replicas share."""
+    # It pauses between its check and its write, so a frozen leader wakes up to a stale write.
+    while not stopping.is_set():
+        threading.Event().wait(0.2)
+        with suppress(ClientError):
+            number = write_fenced(term)
+            who = f"{socket.gethostname()} {os.getpid()}"
+            line = {"term": term, "number": number, "who": who, "leads": election.term == term}
+            with open(os.environ["DIARY"], "a", encoding="utf-8") as diary:  # noqa: PTH123
+                diary.write(f"{json.dumps(line)}\n")
+
+
+def application(request: dict[str, Any], respond: Callable[..., object]) -> list[bytes]:
+    """Count the request with the receipt in the path, or list all receipts."""
+    try:
+        receipt = request["PATH_INFO"].removeprefix("/")
+        if receipt:
+            count(receipt)
+        status, body = "200 OK", "" if receipt else json.dumps(receipts.copy())
+    except UnknownOutcomeError as error:
+        status, body = "504 Gateway Timeout", str(error)
+    except ClientError as error:
+        status, body = "503 Service Unavailable", str(error)
+    respond(status, [("Content-Length", str(len(body.encode())))])
+    return [body.encode()]

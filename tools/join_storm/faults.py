@@ -1,0 +1,135 @@
+"""The faults of the storm. Each lasts until the other replicas and a leader have written again."""
+
+import os
+import secrets
+import shutil
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from signal import SIGCONT, SIGHUP, SIGKILL, SIGSTOP, Signals
+
+from tools.join_storm.storm import CLIENTS, SERVER, VOTERS, Storm
+
+FAULTS: dict[str, Callable[[Storm, str], None]] = {}
+"""Each fault by its name. A fault gets the voter that it strikes."""
+
+
+def fault(function: Callable[[Storm, str], None]) -> Callable[[Storm, str], None]:
+    """List *function* among the faults."""
+    FAULTS[function.__name__.replace("_", "-")] = function
+    return function
+
+
+def _send(number: Signals, pids: Iterable[int]) -> None:
+    for pid in pids:
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+@fault
+def kill_workers(storm: Storm, name: str) -> None:
+    """Kill all workers, which gunicorn replaces."""
+    _send(SIGKILL, storm.workers_of(name))
+
+
+@fault
+def freeze_workers(storm: Storm, name: str) -> None:
+    """Freeze all workers, while their server runs."""
+    _send(SIGSTOP, workers := storm.workers_of(name))
+    storm.work(without=name)
+    _send(SIGCONT, workers)
+
+
+@fault
+def reload(storm: Storm, name: str) -> None:
+    """Let gunicorn replace its workers in an orderly way."""
+    _send(SIGHUP, [storm.master_of(name)])
+
+
+@fault
+def kill_server(storm: Storm, name: str) -> None:
+    """Kill the server, which a worker starts again."""
+    storm.hosts.signal(name, SIGKILL, only=SERVER)
+
+
+@fault
+def freeze_server(storm: Storm, name: str) -> None:
+    """Freeze the server. Its workers must use the other servers."""
+    storm.hosts.signal(name, SIGSTOP, only=SERVER)
+    storm.work()
+    storm.hosts.signal(name, SIGCONT)
+
+
+@fault
+def kill_replica(storm: Storm, name: str) -> None:
+    """Kill the whole replica, and start it at another address."""
+    storm.kill(name)
+    storm.work()
+    storm.start(name)
+
+
+@fault
+def freeze_replica(storm: Storm, name: str) -> None:
+    """Freeze the whole replica."""
+    storm.hosts.signal(name, SIGSTOP)
+    storm.work(without=name)
+    storm.hosts.signal(name, SIGCONT)
+
+
+@fault
+def kill_all(storm: Storm, _name: str) -> None:
+    """Kill all replicas, as a power cut does."""
+    for name in VOTERS:
+        storm.kill(name)
+    for name in VOTERS:
+        storm.start(name)
+
+
+@fault
+def cut_off(storm: Storm, name: str) -> None:
+    """Cut all links of the replica, which still gets requests."""
+    storm.hosts.plug(name, is_in=False)
+    storm.work(without=name)
+    storm.hosts.plug(name, is_in=True)
+
+
+@fault
+def cut_link(storm: Storm, name: str) -> None:
+    """Cut the link between the other two voters."""
+    storm.hosts.separate([other for other in VOTERS if other != name])
+    storm.work()
+    storm.hosts.separate([])
+
+
+@fault
+def change_address(storm: Storm, name: str) -> None:
+    """Give a running replica another address."""
+    storm.hosts.move(name)
+
+
+@fault
+def lose_volume(storm: Storm, name: str) -> None:
+    """Start the replica again with an empty directory."""
+    storm.kill(name)
+    shutil.rmtree(storm.directory / name)
+    storm.start(name)
+
+
+@fault
+def scale(storm: Storm, name: str) -> None:
+    """Add replicas, let them work while a voter is down, and remove them again."""
+    for client in CLIENTS:
+        storm.start(client)
+    kill_replica(storm, name)
+    for client in CLIENTS:
+        storm.stop(client)
+
+
+@fault
+def change_secret(storm: Storm, _name: str) -> None:
+    """Make the next of the three rolling deployments. Two voters work during each restart."""
+    old, new = storm.secret, secrets.token_hex(32)
+    storm.next_secrets = storm.next_secrets or [f"{old},{new}", f"{new},{old}", new]
+    storm.secret = storm.next_secrets.pop(0)
+    for name in VOTERS:
+        kill_replica(storm, name)
+        storm.recover()

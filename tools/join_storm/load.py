@@ -1,0 +1,98 @@
+"""The storm's requests, and the checks of what became of them."""
+
+import json
+import socket
+import threading
+import time
+import uuid
+from collections import Counter
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+TIMEOUT_SECONDS = 20
+
+
+class BrokenPromiseError(Exception):
+    """The storm has found a fault."""
+
+
+def request(address: Path, path: str) -> tuple[int | None, bytes]:
+    """Return the status and the body from the gunicorn at the socket *address*, if it answers."""
+    connection = HTTPConnection("localhost")
+    with socket.socket(socket.AF_UNIX) as connection.sock:
+        try:
+            connection.sock.settimeout(TIMEOUT_SECONDS)
+            connection.sock.connect(str(address))
+            connection.request("POST", path)
+            response = connection.getresponse()
+            return response.status, response.read()
+        except (OSError, HTTPException):
+            return None, b""
+
+
+class Load:
+    """Sends requests to each replica, even to those that the network has cut off."""
+
+    def __init__(self, rate: float) -> None:
+        """Send nothing yet. Each replica will get up to *rate* requests a second."""
+        self.outcomes: dict[str, int | None] = {}
+        """The status of the request with each receipt; None if there was no answer."""
+        self.made: Counter[str] = Counter()
+        """How many requests each replica has acknowledged."""
+        self._rate = rate
+        self._threads: list[threading.Thread] = []
+        self._is_over = threading.Event()
+
+    def add(self, name: str, address: Path) -> None:
+        """Send requests to the replica *name* from now on."""
+        self._threads.append(threading.Thread(target=self._send, args=(name, address), daemon=True))
+        self._threads[-1].start()
+
+    def finish(self) -> None:
+        """Send no more requests, and wait for the last answers."""
+        self._is_over.set()
+        for thread in self._threads:
+            thread.join()
+
+    def _send(self, name: str, address: Path) -> None:
+        while not self._is_over.is_set():
+            began, receipt = time.monotonic(), uuid.uuid4().hex
+            self.outcomes[receipt] = status = request(address, f"/{receipt}")[0]
+            self.made[name] += status == HTTPStatus.OK
+            self._is_over.wait(began + 1 / self._rate - time.monotonic())
+
+
+def check_receipts(outcomes: dict[str, int | None], stored: dict[str, int]) -> None:
+    """Raise BrokenPromiseError unless the *stored* counts agree with the requests' *outcomes*."""
+    allowed = {HTTPStatus.OK: (1,), HTTPStatus.SERVICE_UNAVAILABLE: (0,)}
+    for receipt, status in outcomes.items():
+        if status == HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise BrokenPromiseError(f"the request {receipt} raised an unexpected exception")
+        if (times := stored.get(receipt, 0)) not in allowed.get(status, (0, 1)):
+            raise BrokenPromiseError(
+                f"the request {receipt} got {status}, and counts {times} times"
+            )
+
+
+def read_diary(path: Path) -> list[dict[str, Any]]:
+    """Return the fenced writes that the leaders have noted."""
+    return [*map(json.loads, path.read_text(encoding="utf-8").split("\n")[:-1])]
+
+
+def check_diary(diary: list[dict[str, Any]]) -> None:
+    """Raise BrokenPromiseError if a term had two leaders, or went on beside a later term."""
+    leaders: dict[int, str] = {}
+    for line in diary:
+        if leaders.setdefault(line["term"], line["who"]) != line["who"]:
+            raise BrokenPromiseError(f"the term {line['term']} had two leaders")
+        if line["number"] is None and line["leads"]:
+            raise BrokenPromiseError(f"a process still led after a later term had written: {line}")
+    made = sorted((line["number"], line["term"]) for line in diary if line["number"] is not None)
+    for (number, term), (next_number, next_term) in pairwise(made):
+        if number == next_number:
+            raise BrokenPromiseError(f"the fenced write {number} was lost, and made again")
+        if next_term < term:
+            raise BrokenPromiseError(f"the term {next_term} has written after the term {term}")
