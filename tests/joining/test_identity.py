@@ -86,6 +86,15 @@ def test_a_respelled_name_or_a_shared_volume_is_refused(machine: Machine) -> Non
         join("app-0.app", me="app-0.app", secret=SECRET, directory=machine.directory)
 
 
+def test_the_state_of_an_embedded_server_is_not_passed_over(machine: Machine) -> None:
+    """A program that has moved to ``join`` would otherwise begin empty."""
+    for name in ("A.state", "A.lock"):
+        (machine.directory / name).touch()
+
+    with pytest.raises(ConfigError, match=r"A\.state is the state of another server than app-0"):
+        machine.find("app-0", me="app-0")
+
+
 @pytest.mark.parametrize("me", [None, "app-2"])
 def test_a_voter_that_has_left_the_list_keeps_its_server(machine: Machine, me: str | None) -> None:
     """It may still be a member."""

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import pytest
 from tests.docs.commands import TypedCommand, steps_of
-from tests.docs.documents import blocks_in, files_at, section
+from tests.docs.documents import blocks_in, files_at, read
 from tests.live.joined import SECRET, Machine, Program, machine, post, until
 
 from multipaxos.joining.entries import read_entry
@@ -36,9 +36,10 @@ while True:
 
 def steps_under(heading: str) -> list[TypedCommand]:
     """Return the commands of the first session below *heading*."""
-    text = section(GUIDE, heading)
-    sessions = (each for each in blocks_in(GUIDE) if each.kind == "console join")
-    return [*steps_of(min((s for s in sessions if s.text in text), key=lambda s: s.line))]
+    below = (
+        each for each in blocks_in(GUIDE) if each.line > read(GUIDE).split("\n").index(heading)
+    )
+    return [*steps_of(next(each for each in below if each.kind == "console join"))]
 
 
 # ------------------------------------------------------------------------------- the applications
@@ -209,6 +210,7 @@ def test_one_voter_grows_to_three_and_five_and_shrinks_to_one(machine: Machine) 
 
     deployment.deploy(3, voters=3)
     deployment.running["app-0"].wait_for(deployment.spelled("multipaxos members add app-2 --conf"))
+    deployment.running["app-1"].wait_for(deployment.spelled("multipaxos members add app-1 --conf"))
     deployment.follow("### Add voters")
     deployment.wait_until_serving(3)
 
@@ -244,7 +246,7 @@ def test_a_backup_is_restored_onto_empty_volumes(machine: Machine) -> None:
     deployment.deploy(3, voters=3)
 
     deployment.wait_until_serving(3)
-    assert (machine.folder / "app-3/cluster.chains").exists()
+    until((machine.folder / "app-3/cluster.chains").exists)
 
 
 def test_three_voters_return_after_two_volumes_are_lost(machine: Machine) -> None:

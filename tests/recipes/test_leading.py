@@ -39,8 +39,7 @@ class Candidate:
             self.terms.append((term, began, stage.now))
             self.is_working = False
 
-        career = self.election._begin(job)
-        self.call = stage.start(program, lambda: self.election._pursue(career))
+        self.election._begin(job, lambda work: stage.start(program, lambda: work))
 
 
 def test_a_job_is_told_to_stop_before_its_lease_ends_and_runs_again_later(stage: Stage) -> None:
@@ -67,13 +66,13 @@ def test_stop_resigns_only_after_the_job_has_returned(stage: Stage) -> None:
     second = Candidate(stage)
     stage.wait(1)
 
-    first.election._end()
+    call = first.election._end()
     stage.wait(19)
     assert (first.is_working, second.is_working) == (True, False)
 
     stage.wait(1.5)
     assert (first.is_working, second.is_working) == (False, True)
-    assert first.call.returned_at is not None
+    assert call.returned_at is not None
 
 
 def test_a_process_that_lost_its_term_waits_for_its_own_job(stage: Stage) -> None:

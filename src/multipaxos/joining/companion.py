@@ -23,6 +23,7 @@ from multipaxos.joining.files import write_files
 from multipaxos.joining.identity import check_owner
 from multipaxos.joining.settings import Settings
 from multipaxos.machines.charter import Charter
+from multipaxos.runtime.node.status import WAITS_TO_BE_ADDED
 from multipaxos.runtime.options import ALL_ADDRESSES, ServerOptions
 from multipaxos.runtime.process import run_server
 from multipaxos.runtime.server import Server
@@ -132,6 +133,8 @@ class Companion:
 
     def _advice(self, server: Server) -> Iterator[str]:
         charter = server.replica.snapshot.charter
+        if server.phase in (WAITS_TO_BE_ADDED, "removed") and self._own in self._entries:
+            yield self._completed(f"is on the list: run 'multipaxos members add {self._own.uid}'")
         if charter is None or server.replica.is_outsider:
             return
         if commands := list(changes_of_members(charter, self._entries)):
@@ -156,6 +159,7 @@ def changes_of_members(charter: Charter, entries: Sequence[Entry]) -> Iterator[s
     leaving = {member.replaces for member in charter.members}
     old = [m.uid for m in charter.members if m.uid not in wanted and m.uid not in leaving]
     for before, after in zip_longest(old, new):
-        words = f"replace {before} {after}" if before and after else None
-        words = words or (f"add {after}" if after else f"remove {before}")
-        yield f"'multipaxos members {words}'"
+        if before and after:
+            yield f"'multipaxos members replace {before} {after}'"
+        else:
+            yield f"'multipaxos members {'add' if after else 'remove'} {after or before}'"

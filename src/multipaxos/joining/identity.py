@@ -26,7 +26,14 @@ def owner_of(directory: Path) -> Entry | None:
 
 def check_owner(directory: Path, entry: Entry) -> None:
     """Raise ConfigError if *directory* belongs to another entry, whose state would be ignored."""
-    if (owner := owner_of(directory)) not in (None, entry):
+    if (owner := owner_of(directory)) is None:
+        others = (state for state in directory.glob("*.state") if state.stem != entry.uid)
+        if other := next((state for state in others if state.with_suffix(".lock").exists()), None):
+            raise ConfigError(
+                f"{other} is the state of another server than {entry.uid}: give {entry} a "
+                "directory of its own. To keep that data, back it up and restore it"
+            )
+    elif owner != entry:
         raise ConfigError(
             f"{directory} belongs to {owner}, but this replica is {entry}. If they are the same "
             f"replica, spell it {owner} again. Otherwise give {entry} a directory of its own"

@@ -128,14 +128,15 @@ class Replica:
                     self._take_turn()
                 elif self._leave():
                     return
-            except (ConfigError, OSError) as error:
+            except Exception as error:  # noqa: BLE001 - nothing else would restart the server
                 self._trouble = f"this replica runs no server: {error}"
-                self._say(logging.WARNING, self._trouble, by_anybody=isinstance(error, OSError))
+                is_own = not isinstance(error, ConfigError)
+                self._say(logging.WARNING, self._trouble, by_anybody=is_own)
             time.sleep(TURN_SECONDS)
 
     def _take_turn(self) -> None:
         if self._is_root_as_guest():
-            raise PermissionError(f"{self._directory} belongs to another user than root")
+            raise PermissionError(f"{self._directory} belongs to another user: run as that user")
         self._locks.open()
         had_server, self._has_server = self._has_server, self._locks.has_server()
         was_relay, self._is_relay = self._is_relay, self._locks.take(RELAY)

@@ -14,10 +14,10 @@ The leader holds ``<key>/leader``, and each candidate ``<key>/candidates/<name>`
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from inspect import iscoroutinefunction
-from typing import Any
+from typing import Any, TypeAlias
 
 from typing_extensions import override
 
@@ -34,13 +34,15 @@ from multipaxos.recipes.ownership import Fenced, with_asker
 PAUSE_SECONDS = 1.0
 """The pause between the end of a job and the next campaign. It gives others their turn."""
 
+_Job: TypeAlias = Callable[[int, Any], Awaitable[object]]
+"""Runs the user's job in a term, and tells it to stop when a signal is set."""
+
 
 @dataclass(eq=False)
 class _Career:
     """All the campaigns and terms between ``start`` and ``stop``."""
 
-    job: Callable[[int, Any], Awaitable[object]]
-    """Runs the user's job in a term, until a signal is set."""
+    job: _Job
     stopped: Signal
     stopping: Signal | None = None
     """The signal that ends the job of the current or the coming term."""
@@ -141,16 +143,18 @@ class BaseElection(Fenced):
 
     # -- a job on the leader -----------------------------------------------------------------------
 
-    def _begin(self, job: Callable[[int, Any], Awaitable[object]]) -> _Career:
+    def _begin(self, job: _Job, start: Callable[[Coroutine[Any, Any, None]], object]) -> None:
+        """Begin to campaign for *job*, in the thread or task that *start* returns."""
         with self._lock:
             if self._career is not None:
                 raise RuntimeError(f"the election {self.key!r} has a job already: stop it first")
             career = self._career = _Career(job, self.runner.signal())
-        return career
+            career.worker = start(self._pursue(career))
 
     def _end(self) -> Any:
         """Tell the job and all campaigns to end; return the job's thread or task, if any."""
-        career = self._career
+        with self._lock:
+            career = self._career
         if career is not None:
             career.stopped.set()
             if career.stopping is not None:
@@ -160,6 +164,7 @@ class BaseElection(Fenced):
 
     async def _pursue(self, career: _Career) -> None:
         """Campaign, run the job and resign, until the *career* is stopped or the store closed."""
+        last_failure = ""
         try:
             while self._career is career and not career.stopped.is_set():
                 try:
@@ -167,7 +172,9 @@ class BaseElection(Fenced):
                 except ClosedError:
                     return
                 except MultipaxosError as error:
-                    log.warning("the campaign for %r has failed, and goes on: %s", self.key, error)
+                    if str(error) != last_failure:
+                        log.warning("the campaign for %r fails, and goes on: %s", self.key, error)
+                    last_failure = str(error)
                 await self.runner.wait_for(career.stopped, PAUSE_SECONDS)
         finally:
             if self._career is career:
@@ -237,11 +244,10 @@ class AsyncElection(BaseElection):
             try:
                 await self.runner.work_until(stopping, job(term))
             except asyncio.CancelledError:
-                if career.worker.cancelling():
+                if self.runner.caller().cancelling():
                     raise  # Otherwise only the job was cancelled, which is a way to return.
 
-        career = self._begin(run)
-        career.worker = loop.create_task(self._pursue(career))
+        self._begin(run, loop.create_task)
 
     async def stop(self) -> None:
         """Cancel the job, wait until it has ended, and resign; or withdraw a waiting candidate."""
@@ -295,11 +301,12 @@ class Election(BaseElection):
         async def run(term: int, stopping: threading.Event) -> None:
             job(term, stopping)
 
-        career = self._begin(run)
-        pursue = lambda: finish(self._pursue(career))  # noqa: E731
-        thread = threading.Thread(target=pursue, name=f"leader of {self.key}", daemon=True)
-        thread.start()
-        career.worker = thread
+        def in_thread(work: Awaitable[None]) -> threading.Thread:
+            thread = threading.Thread(target=finish, args=(work,), name="leader", daemon=True)
+            thread.start()
+            return thread
+
+        self._begin(run, in_thread)
 
     def stop(self) -> None:
         """
