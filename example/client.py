@@ -4,12 +4,13 @@ import argparse
 import socket
 import sys
 
+import config
 from messenger import ADDRESSES, encode
 from replicated_value import Propose
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description="Propose a new value.")
-    parser.add_argument("uid", choices=ADDRESSES)
+    parser.add_argument("uid", choices=config.PEERS)
     parser.add_argument("value")
     arguments = parser.parse_args()
     with socket.socket(type=socket.SOCK_DGRAM) as udp:

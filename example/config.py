@@ -1,7 +1,14 @@
 """Who is in the cluster, where each server listens, and where it keeps its state."""
 
 import os
+from importlib.util import find_spec
 from pathlib import Path
+
+if not all(map(find_spec, ("composable_paxos", "msgspec", "twisted"))):
+    raise SystemExit(
+        "This Python lacks the multipaxos package. In a checkout, run 'make demo' in the folder "
+        "above, then type '. ../.venv/bin/activate' here. README.md has the other ways."
+    )
 
 try:
     FIRST_PORT = int(os.environ.get("PAXOS_PORT", "7401"))

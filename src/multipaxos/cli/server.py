@@ -121,6 +121,7 @@ def server(
 
     options |= {
         "directory": state_directory(config, directory),
+        "shares_directory": config_path is None and directory is None,
         "storage": options["storage"] or "",
     }
     sys.exit(run_server(ServerOptions(config=config, uid=uid, is_master=master, **options)))

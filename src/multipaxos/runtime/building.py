@@ -4,6 +4,7 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any
@@ -15,6 +16,7 @@ from multipaxos.front_end.commands.interpreter import TABLE, YIELDING
 from multipaxos.loop.timers import BootTimeClock
 from multipaxos.machines import UnknownMachineError, find_machine, pipelines
 from multipaxos.machines.state_machine import StateMachine, UnknownVersionError
+from multipaxos.runtime.operations.first_start import save_first_state
 from multipaxos.runtime.operations.restore import beginning_path, read_beginning
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.peers.stream_sender import RETRY_SECONDS_MAX
@@ -57,6 +59,8 @@ def build_server(
             if options.trace is not None:
                 sinks = [*sinks, on_failure.enter_context(closing(_open_trace(options.trace)))]
             storage = on_failure.enter_context(closing(_open_storage(options, machine, tell)))
+            if storage.load() is None and not options.is_restored:
+                save_first_state(options, partial(_compose, options, machine, None), storage)
             replica = _make_replica(options, machine, storage.load())
             server = Server(
                 options,
@@ -159,7 +163,7 @@ def _make_metrics(options: ServerOptions, machine: StateMachine) -> "Metrics | N
     return Metrics(machine)
 
 
-def _make_replica(
+def _compose(
     options: ServerOptions, machine: StateMachine, state: DurableState | None
 ) -> BaseReplicatedValue:
     settings = options.config.settings
@@ -176,6 +180,13 @@ def _make_replica(
         rng=SystemRandom(),
     )
     replica.holds_version = options.holds_version
+    return replica
+
+
+def _make_replica(
+    options: ServerOptions, machine: StateMachine, state: DurableState | None
+) -> BaseReplicatedValue:
+    replica = _compose(options, machine, state)
     _give_backup(replica, beginning_path(options.directory, options.uid))
     if options.is_restored and not replica.memoryless:
         _refuse_unless_dispensable(replica)

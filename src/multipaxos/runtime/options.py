@@ -87,6 +87,8 @@ class ServerOptions:
     The server may then have forgotten its Paxos promises, so it stops voting until the other
     members admit it again.
     """
+    shares_directory: bool = False
+    """Whether all servers keep their state in *directory*, so that the first may found for all."""
     owns_process: bool = False
     """
     Whether the server has its process to itself; False if it is embedded in another program.

@@ -1,0 +1,85 @@
+"""The first server of the built-in cluster founds it for all three, if they share a directory."""
+
+from pathlib import Path
+
+import pytest
+from tests.servers.cluster import Cluster
+
+from multipaxos.runtime.operations import first_start
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Cluster:
+    """Return a cluster of which nothing runs yet, neither here nor elsewhere."""
+    monkeypatch.setattr(first_start, "_is_any_running", lambda _: False)
+    return Cluster(tmp_path, starts=False, options={"shares_directory": True})
+
+
+def lose(cluster: Cluster, pattern: str) -> None:
+    """Delete these files."""
+    for path in cluster.directory.glob(pattern):
+        path.unlink()
+
+
+def test_any_two_servers_decide_and_the_third_votes_at_once(cluster: Cluster) -> None:
+    """It needs nobody to admit it."""
+    cluster.start("CA")
+    cluster.run_until_serving()
+    cluster.ask("SET key value")
+
+    cluster.stop("C")
+    cluster.start("B")
+    cluster.run_until_serving()
+
+    assert cluster.ask("GET key", "B") == "value"
+    assert not [*cluster.directory.glob("*.first")]
+
+
+def test_a_server_that_loses_its_state_does_not_vote_as_before(cluster: Cluster) -> None:
+    """B and C would otherwise decide without what A and B have chosen."""
+    cluster.start("AB")
+    cluster.run_until_serving()
+    cluster.ask("SET key value")
+    cluster.stop("AB")
+    lose(cluster, "B.state")
+
+    cluster.start("BC")
+    cluster.run(30)
+    assert not cluster.servers["B"].replica.is_member
+
+    cluster.start("A")
+    cluster.run_until_serving()
+    assert cluster.ask("GET key", "C") == "value"
+
+
+def test_deleting_all_states_begins_a_new_cluster(cluster: Cluster) -> None:
+    """The unused ticket of C does not bring the old cluster back."""
+    cluster.start("A")
+    old = cluster.server.replica.chain_id
+    cluster.stop("A")
+    lose(cluster, "A.*")
+
+    cluster.start("CB")
+    cluster.run_until_serving()
+
+    assert cluster.servers["C"].replica.chain_id not in ("", old)
+
+
+@pytest.mark.parametrize("obstacle", ["own directories", "a server runs", "a backup", "a state"])
+def test_in_every_other_case_founding_needs_all_servers(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, obstacle: str
+) -> None:
+    """The missing server may know of a cluster."""
+    if obstacle == "own directories":
+        cluster = Cluster(cluster.directory, starts=False)
+    elif obstacle == "a server runs":
+        monkeypatch.setattr(first_start, "_is_any_running", lambda _: True)
+    else:
+        (cluster.directory / ("C.backup" if obstacle == "a backup" else "C.json")).touch()
+
+    cluster.start("AB")
+    cluster.run(10)
+
+    assert cluster.server.replica.waits_for() == ("C",)
