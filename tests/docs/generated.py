@@ -15,6 +15,7 @@ import yaml
 from tests.docs.bounds import BOUNDS, PLACEHOLDER, value_of
 from tests.docs.commands import SUBCOMMANDS
 from tests.docs.documents import ROOT, read
+from tests.docs.hook_order import hook_order
 from tests.runtime.watched import Watched
 
 from multipaxos.chain.effects import Timer
@@ -495,6 +496,7 @@ GENERATED: Mapping[str, Callable[[], str]] = {
         other_types,
         commands,
         hooks,
+        hook_order,
         metrics,
         script_commands,
         script_settings,

@@ -2,8 +2,8 @@
 Make the manual a site: the first step of ``make docs``.
 
 The documents are written for people who read them in the repository. This copies them to
-``build/manual``, makes the menu from the tables in docs/README.md, and lets Zensical do the rest. A
-link that leads nowhere is an error.
+``build/manual``, makes the menu from the tables in docs/README.md, adds the API reference, and
+lets Zensical do the rest. A link that leads nowhere is an error.
 """
 
 import json
@@ -12,6 +12,8 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+import api
 
 ROOT = Path(__file__).resolve().parents[2]
 HERE = Path(__file__).parent
@@ -31,6 +33,8 @@ def main() -> int:
     documents += [ROOT / folder / "README.md" for folder in folders]
     for path in documents:
         put(source / path.relative_to(ROOT), as_site(path.read_text(encoding="utf-8")))
+    for name, text in api.pages(ROOT).items():
+        put(source / name, text)
     shutil.copytree(ROOT / "docs/pictures", source / "docs/pictures")
     for name in ("iframe-worker.js", "site.css"):
         put(source / "assets" / name, (HERE / name).read_text("utf-8"))
@@ -83,6 +87,8 @@ def menu() -> str:
         heading = group.partition("\n")[0]
         links = re.findall(r"^\| \[(.+?)\]\((.+?)\)", group, flags=re.MULTILINE)
         groups.append({heading: [{title: within_root(page)} for title, page in links]})
+    reference = [{title: f"docs/reference/api-{page}.md"} for title, page in api.PAGES.items()]
+    groups.append({"API reference": reference})
     groups.append({"Contribute": list(OTHERS)})
     return as_toml(groups)
 

@@ -1,0 +1,51 @@
+"""The table of the strategies that override each hook, and of what the fast path bypasses."""
+
+import sys
+from types import CodeType, FrameType, FunctionType
+
+from tests.servers.cluster import Cluster
+
+from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.composition import ORDER
+
+
+def hook_order() -> str:
+    """List each hook that a strategy overrides."""
+    bypassed = _run_in_steady_state(without=("express",)) - _run_in_steady_state(without=())
+    hooks = sorted(
+        name
+        for name in dir(BaseReplicatedValue)
+        if name[0] != "_" and any(isinstance(vars(one).get(name), FunctionType) for one in ORDER)
+    )
+    rows = ["| hook | strategies, in call order | `express` bypasses |", "|---|---|---|"]
+    for hook in hooks:
+        codes = {
+            f"`{mixin.strategy.name}`": method.__code__
+            for mixin in ORDER
+            if (method := vars(mixin).get(hook))
+        }
+        with_base = codes | {"the base class": getattr(BaseReplicatedValue, hook).__code__}
+        skipped = [name for name, code in with_base.items() if code in bypassed]
+        said = "all" if len(skipped) == len(with_base) else ", ".join(skipped)
+        rows.append(f"| `{hook}` | {', '.join(codes)} | {said} |")
+    return "\n" + "\n".join(rows) + "\n\n"
+
+
+def _run_in_steady_state(*, without: tuple[str, ...]) -> set[CodeType]:
+    """Return the functions that run for a write and a read, at a master and at a follower."""
+    called = set()
+
+    def note(frame: FrameType, *_: object) -> None:
+        called.add(frame.f_code)
+
+    with Cluster(options={"without": without}) as cluster:
+        clients = [cluster.connect(uid) for uid in (cluster.master, cluster.followers[0])]
+        for profiler in (None, None, note):  # The first writes open the fast path.
+            sys.setprofile(profiler)
+            try:
+                for client in clients:
+                    client.ask("INCR", "count")
+                    client.ask("GET", "count")
+            finally:
+                sys.setprofile(None)
+    return called

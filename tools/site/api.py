@@ -1,0 +1,151 @@
+"""
+Make the API reference from the docstrings: a page for each section of the list of public names.
+
+pdoc finds the members of each class, the docstrings of fields, and the signatures. It looks at the
+imported objects, so the reference also has the methods that the source derives from coroutines.
+"""
+
+import inspect
+import re
+import sys
+import warnings
+from collections.abc import Iterator
+from dataclasses import is_dataclass
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+from pdoc.doc import Class, Doc, Function, Module, Variable
+
+from multipaxos.recipes.recipe import Options, Source
+
+LIST = "docs/reference/public-api.md"
+PAGES = {
+    "To use the service": "service",
+    "To write strategies and state machines": "strategies",
+    "To build tools around servers": "tools",
+    "To watch and test runs": "instruments",
+}
+"""The page for each section of the list, in the order of the menu."""
+WITH_MEMBERS = ("multipaxos", "multipaxos.client", "multipaxos.recipes", "composable_paxos")
+"""The modules whose classes are shown with their methods. A documented method is a promise."""
+INTERNAL = {"after_fork", "options", "server", "leases", "runner"}
+"""Members without an underscore that only this project uses."""
+OURS = "multipaxos", "composable_paxos"
+VALUE_LENGTH_MAX = 100
+
+
+def pages(root: Path) -> dict[str, str]:
+    """Return the text of each page by its path, and that of the list with links to the pages."""
+    # pdoc quotes an annotation that it cannot resolve, which is good enough.
+    warnings.filterwarnings("ignore", "Error parsing type annotation")
+    listing = (root / LIST).read_text(encoding="utf-8")
+    found, places = {}, dict[int, str]()
+    for title, page in PAGES.items():
+        section = listing.partition(f"\n## {title}\n")[2].partition("\n## ")[0]
+        parts = [
+            f"# API: {title.lower()}",
+            "The [list of public names](public-api.md) is the index.",
+        ]
+        for row in re.finditer(r"(?m)^\| `([\w.]+)` \|(.*)\|$", section):
+            module, names, links = row[1], re.findall(r"`(\w+)`", row[2]), []
+            entries = []
+            for name in names:
+                thing = getattr(import_module(module), name)
+                place = f"api-{page}.md#{module}.{name}"
+                # A class or function that several modules offer is shown once.
+                is_shared = inspect.isclass(thing) or inspect.isfunction(thing)
+                first = places.setdefault(id(thing), place) if is_shared else place
+                links.append(f"[`{name}`]({first})")
+                if first == place:
+                    entries += _entry(_described(module, name), module, name)
+            lead = [_markdown(inspect.getdoc(Options))] * (module == "multipaxos.recipes")
+            parts += [f"## `{module}`", *lead, *entries] if entries else []
+            listing = listing.replace(row[0], f"| `{module}` | {', '.join(links)} |")
+        found[f"docs/reference/api-{page}.md"] = "\n\n".join(parts) + "\n"
+    return found | {LIST: listing}
+
+
+def _described(module: str, name: str) -> Doc[Any]:
+    thing = getattr(import_module(module), name)
+    if inspect.isfunction(thing) or (inspect.isclass(thing) and not hasattr(thing, "__origin__")):
+        kind, home = Class if inspect.isclass(thing) else Function, thing.__module__
+        return kind(home, thing.__qualname__, thing, (home, thing.__qualname__))
+    return _variable(module, name)
+
+
+def _variable(module: str, name: str) -> Doc[Any]:
+    """Describe a constant or an alias. Its docstring is in the module that assigns it."""
+    thing = getattr(import_module(module), name)
+    homes = [each for key, each in sorted(sys.modules.items()) if key.startswith(OURS)]
+    for home in (import_module(module), *homes):
+        if vars(home).get(name) is thing and (text := Module(home)._var_docstrings.get(name)):  # noqa: SLF001
+            break
+    else:
+        text = ""
+    return Variable(module, name, taken_from=(module, name), docstring=text, default_value=thing)
+
+
+def _entry(doc: Doc[Any], module: str, name: str) -> Iterator[str]:
+    yield f"### `{name}` {{#{module}.{name}}}"
+    if isinstance(doc, Class):
+        yield from _class(doc, name, has_members=module in WITH_MEMBERS)
+        return
+    if isinstance(doc, Function):
+        yield _code(_signature(doc, name, doc.obj))
+    elif isinstance(doc, Variable) and len(shown := doc.default_value_str) <= VALUE_LENGTH_MAX:
+        yield _code(f"{name} = {_short(shown)}" if shown else name)
+    yield _markdown(doc.docstring)
+
+
+def _class(doc: Class, name: str, *, has_members: bool) -> Iterator[str]:
+    members = {key: each for key, each in doc.members.items() if _is_ours(each)}
+    if isinstance(start := members.get("__init__"), Function):
+        yield _code(_signature(start, name, None).replace("def ", "class ", 1))
+    else:
+        bases = ", ".join(base.__name__ for base in doc.obj.__bases__ if base is not object)
+        fields = doc.members.get("__new__") if hasattr(doc.obj, "_fields") else None
+        yield _code(
+            f"class {name}{inspect.signature(doc.obj)}" if fields else f"class {name}({bases})"
+        )
+    yield _markdown(doc.docstring)
+    if start and "__init__" in vars(doc.obj) and not is_dataclass(doc.obj):
+        yield _markdown(inspect.getdoc(doc.obj.__init__) if doc.obj.__init__.__doc__ else "")
+    for key, member in members.items() if has_members else ():
+        if key[0] != "_" and key not in INTERNAL and member.docstring:
+            yield f"#### `{name}.{key}`"
+            if isinstance(member, Function):
+                yield _code(_signature(member, key, getattr(doc.obj, key)))
+            elif isinstance(member, Variable):
+                yield _code(_short(f"{key}{member.annotation_str}"))
+            yield _markdown(member.docstring)
+
+
+def _is_ours(member: Doc[Any]) -> bool:
+    return member.taken_from[0].startswith(OURS)
+
+
+def _signature(doc: Function, name: str, function: object) -> str:
+    """Return the signature of *doc*. A blocking *function* may only wrap a coroutine function."""
+    signature = doc.signature_without_self if "." in doc.qualname else doc.signature
+    parameters = [each for each in signature.parameters.values() if each.name[0] != "_"]
+    begin = f"{'async def' if inspect.iscoroutinefunction(function) else 'def'} {name}"
+    return begin + _short(str(signature.replace(parameters=parameters)))
+
+
+def _short(text: str) -> str:
+    """Leave out the modules of types, and call a recipe's first argument what the manual does."""
+    text = text.replace(repr(Source), "Store | Session")
+    return re.sub(r"\b(?:[a-z_]\w*\.)+(?=[A-Z])|~(?=[A-Z])", "", text)
+
+
+def _code(text: str) -> str:
+    return f"```python\n{text}\n```"
+
+
+def _markdown(docstring: str | None) -> str:
+    """Convert the few marks of reStructuredText that the docstrings use."""
+    text = re.sub(r":\w+:`~[\w.]*?(\w+)`", r"`\1`", docstring or "")
+    text = re.sub(r":\w+:`\.?([^`]+)`", r"`\1`", text).replace("``", "`")
+    text = re.sub(r"(?m)^::\n|(?<=:):$", "", text)
+    return re.sub(r"(?m)^>>> .*(?:\n.+)*", r"```pycon\n\g<0>\n```", text)
