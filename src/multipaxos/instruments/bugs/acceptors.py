@@ -47,6 +47,7 @@ class PromisesWithoutReport(PaxosInstance):
     def receive_prepare(self, message: Prepare) -> Promise | Nack:
         reply = super().receive_prepare(message)
         if isinstance(reply, Promise):
+            # These are the fields of an acceptor that has accepted nothing.
             return replace(reply, accepted_id=LOWEST, accepted_value=None)
         return reply
 
@@ -72,6 +73,7 @@ class PromisesWithoutRecord(PaxosInstance):
     def receive_prepare(self, message: Prepare) -> Promise | Nack:
         before = self.state
         reply = super().receive_prepare(message)
+        # super() has recorded the promise. Undo that, but send the reply all the same.
         self.state = before
         return reply
 
@@ -96,6 +98,7 @@ class AcceptsAnything(PaxosInstance):
 
     @override
     def receive_accept(self, message: Accept) -> Accepted | Nack:
+        # The correct acceptor returns a Nack if the number is below its promise. This one accepts.
         self.note_proposal(message.proposal_id)
         self.state = AcceptorState(
             promised_id=max(self.state.promised_id, message.proposal_id),
@@ -119,8 +122,8 @@ class AcceptsAboveItsPromise(PaxosInstance):
     """
     Accepts a number without promising it.
 
-    Mistake: accepting number 2 implies promising it, but this acceptor does not remember that. It
-    then promises or accepts a number in between, and so accepts a lower number after a higher one.
+    Mistake: the acceptor accepts a number above its promise, but does not raise the promise. It can
+    then promise or accept a number between the two, and so accept a lower one after a higher one.
 
     Rule: to accept a proposal is to promise its number: an acceptor never accepts below a number
     that it has accepted (Paxos Made Simple, 2.2, P1a; in Lamport's specification Phase2b sets
@@ -135,6 +138,8 @@ class AcceptsAboveItsPromise(PaxosInstance):
         promised_id = self.state.promised_id
         reply = super().receive_accept(message)
         if isinstance(reply, Accepted):
+            # super() has raised the promise, so put the old one back. AcceptorState asserts that
+            # nothing is accepted above the promise; _UncheckedState leaves that assertion out.
             self.state = _UncheckedState(
                 promised_id=promised_id, accepted_id=reply.proposal_id, accepted_value=reply.value
             )

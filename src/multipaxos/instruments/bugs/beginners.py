@@ -24,8 +24,8 @@ FOR_BEGINNERS = {
         f"{_X_IS_CHOSEN}\n{_C_GETS_Y_ACCEPTED}",
     ),
     "any-value": Harm(
-        "Two values are chosen. C falls silent, so B starts a round of its own. It knows of y "
-        "under 2.C and of x under 2.A, and takes the lower.",
+        "Two values are chosen. C falls silent, so B starts a round. B hears of y under 2.C, "
+        "then of x under the lower 2.A, and takes the last one reported.",
         f"""{_ONLY_A_ACCEPTS_X}
         {_C_GETS_Y_ACCEPTED}
         fire B takeover

@@ -41,6 +41,8 @@ class SendsPartsOfAnotherSnapshot(ChunkedSnapshots):
 
     @override
     def receive_fetch_part(self, envelope: Envelope, message: FetchPart) -> None:
+        # super() sends a part only if its snapshot is at the link that the peer asks for. So label
+        # the snapshot with that link for the length of the call, and then restore its true link.
         outgoing = self.outgoing
         at = message.at if outgoing is None else outgoing.at
         if outgoing is not None:

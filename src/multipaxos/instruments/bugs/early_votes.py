@@ -76,8 +76,8 @@ class ForgetsEarlyVotes(Pipelining):
     """
     Begins every link without a vote.
 
-    Mistake: a new instance gets a new acceptor, as it always did. The master has counted the early
-    vote, but the next proposer hears nothing of it, and proposes another value.
+    Mistake: each link begins with an empty acceptor, as it does without pipelining. The master has
+    counted the early vote, but the next proposer hears nothing of it, and proposes another value.
 
     Rule: a promise reports the acceptor's last vote (Paxos Made Simple, 2.2). So an early vote
     whose condition holds becomes an acceptance before the server answers anything in that link.
@@ -87,6 +87,7 @@ class ForgetsEarlyVotes(Pipelining):
 
     @override
     def promote_early_vote(self, *, learned: Link | None) -> AcceptorState:
+        # super() turns the early vote into an acceptance. Discard that, and begin with no vote.
         super().promote_early_vote(learned=learned)
         return AcceptorState()
 
@@ -112,6 +113,7 @@ class ForgetsEarlyVotesInCatchUp(Pipelining):
     @override
     def promote_early_vote(self, *, learned: Link | None) -> AcceptorState:
         acceptor = super().promote_early_vote(learned=learned)
+        # After a catch-up, *learned* is None.
         return AcceptorState() if learned is None else acceptor
 
 
@@ -123,8 +125,9 @@ class KeepsVoidVotes(Pipelining):
     """
     Keeps an early vote with a false condition.
 
-    Mistake: a vote is a vote. But another value won the link before, so number 1 may have another
-    owner by now, or the same owner may use it for another value.
+    Mistake: the server turns every early vote into an acceptance, whatever its condition. But if
+    another value won the link before, number 1 may have another owner by now, or the same owner may
+    use it for another value.
 
     Rule: one number stands for one value (Paxos Made Simple, 2.2). An early vote whose condition
     is false was never cast.
@@ -134,6 +137,7 @@ class KeepsVoidVotes(Pipelining):
 
     @override
     def promote_early_vote(self, *, learned: Link | None) -> AcceptorState:
+        # Take the early vote for this link before super() can check its condition and drop it.
         votes = [vote for vote in self.early_votes if vote.link == self.instance]
         acceptor = super().promote_early_vote(learned=learned)
         return votes[0].acceptance if votes else acceptor
@@ -161,6 +165,7 @@ class AcceptsLateRequestsUnchecked(Pipelining):
     def early_refusal(self, proposal_id: ProposalID, message: AcceptEarly) -> Refusal | None:
         refusal = super().early_refusal(proposal_id, message)
         is_about_condition = refusal is not None and refusal.reason is Reason.CONDITION
+        # Overrule a refusal for a false condition, and apply only the checks of an ordinary vote.
         return self.vote_refusal(proposal_id) if is_about_condition else refusal
 
 
@@ -184,6 +189,7 @@ class AcceptsLateRequestsDespitePromise(Pipelining):
     @override
     def receive_late(self, message: Accept) -> None:
         if self.paxos.state.accepted_id == LOWEST:
+            # Erase the promise, so that the check in super() finds nothing to refuse.
             self.paxos.state = replace(self.paxos.state, promised_id=LOWEST)
         super().receive_late(message)
 
@@ -195,8 +201,9 @@ class CountsEarlyVotesOfAnyTag(Pipelining):
     """
     Counts a survivor's early vote for any value.
 
-    Mistake: the peer has voted on this link under number 1, and so has this server. But the peer's
-    vote was for another value, on a condition that has turned out false.
+    Mistake: when the master fails, the surviving servers tell each other of their early votes. A
+    peer has voted on this link under number 1, and so has this server, so it adds the two up. But
+    the peer's vote was for another value, on a condition that has turned out false.
 
     Rule: a learner counts votes for one proposal (Paxos Made Simple, 2.3). An early vote counts
     only beside an acceptance of the same tag, which shows that its condition holds.
@@ -207,6 +214,8 @@ class CountsEarlyVotesOfAnyTag(Pipelining):
     @override
     def receive_accepted_early(self, envelope: Envelope, message: AcceptedEarly) -> None:
         if message.link == self.instance and self.paxos.state.accepted_id != LOWEST:
+            # A tag identifies a value. Give the peer's vote the tag of the value accepted here, so
+            # that the comparison in super() always succeeds.
             message = replace(message, tag=tag_of(self.paxos.state.accepted_value))
         super().receive_accepted_early(envelope, message)
 
@@ -238,5 +247,7 @@ class TimesEarlyRenewalsLate(Pipelining):
     @override
     def start_round(self) -> None:
         if self.window and self.window[0].link == self.instance:
+            # The master has reached a link that it proposed early. Make the call that was left out
+            # above, so that the lease is measured only from now.
             super().voted_early(self.window[0].value)
         super().start_round()

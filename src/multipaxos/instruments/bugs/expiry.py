@@ -23,8 +23,9 @@ class CountsSecondsTwice(BaseReplicatedValue):
     """
     Counts seconds that others have counted, too.
 
-    Mistake: while this server was silent, others proposed, and counted the same seconds. So time
-    runs faster the more servers take part, and a lock expires while still in use.
+    Mistake: the server records in each link the time since its own last proposal. But others have
+    proposed meanwhile, and counted the same seconds. So time runs faster the more servers take
+    part, and a lock expires while still in use.
 
     Rule: between two links, no more time may be counted than has passed since the first of them was
     proposed, no matter who proposes the second (Gray and Cheriton, Leases, 1989, section 2: a term
@@ -61,8 +62,9 @@ class ReadsBehindTheTime(BaseReplicatedValue):
     """
     Reads a key that a link in flight lets expire.
 
-    Mistake: the master reads at once, because no link in flight names the key. But the time of such
-    a link may end the key, and a follower that has learned it first has told a client so.
+    Mistake: the master reads at once, because no link in flight names the key. But such a link also
+    advances the time, which may expire the key. A follower that learns the link first may already
+    have told a client that the key is gone.
 
     Rule: a read sees all that any client has seen before it began (Herlihy and Wing,
     Linearizability, 1990, section 2).

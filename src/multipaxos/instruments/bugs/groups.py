@@ -27,7 +27,7 @@ class ReadsForItsGroup:
 
     @staticmethod
     def plant(node: Any) -> None:
-        """Answer XREADGROUP from the server's state."""
+        """Answer XREADGROUP from the server's own state, without waiting for its link."""
         answer_from_own_state("XREADGROUP", node)
 
 
@@ -38,8 +38,8 @@ class TakesItsOwnLastID:
     """
     Takes the last id from its own state.
 
-    Mistake: a server that lags has an old last id. Its reader asked for new entries only, and gets
-    some that were added before it asked.
+    Mistake: XREAD with ``$`` asks for the entries after the stream's last id. A server that lags
+    has an old last id, so its client gets entries that were added before it asked.
 
     Rule: to find the last id is a read like any other.
 
@@ -48,7 +48,8 @@ class TakesItsOwnLastID:
 
     @staticmethod
     def plant(node: Any) -> None:
-        """Answer the looks of waiters from the server's state."""
+        """Look up the last ids for a blocked client in the server's own state."""
+        # The server asks for these ids with a batch of reads, a command named READS.
         answer_from_own_state(READS, node)
 
 
@@ -69,5 +70,6 @@ class TellsIdleTimesAlone:
     @staticmethod
     def plant(node: Any) -> None:
         """Let the master read idle times like anything else."""
+        # takes_link tells whether even a master must put a read into a link.
         takes_link = node.replica.takes_link
         node.replica.takes_link = lambda read: takes_link(read) and not tells_idle_times(read)

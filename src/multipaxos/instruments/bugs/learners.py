@@ -29,6 +29,7 @@ class ResolvesAtOnce(PaxosInstance):
 
     @override
     def receive_accepted(self, message: Accepted) -> Resolution | None:
+        # The correct learner waits until a quorum has accepted the same proposal.
         self.resolution = Resolution(
             proposal_id=message.proposal_id,
             value=message.value,
@@ -74,4 +75,5 @@ class TakesAnyRoundForItsNewest(PaxosInstance):
     @override
     def value_of(self, proposal_id: ProposalID) -> Value:
         """Return the newest value, without super()'s check of its number."""
+        # The server calls this method to fill in the value that an acceptance omits.
         return self.state.accepted_value if self.value is None else self.value

@@ -36,6 +36,8 @@ class CountsFromLearning(BaseReplicatedValue):
     def instance_began(self, *, learned: Link | None) -> None:
         before = self.lease
         super().instance_began(learned=learned)
+        # self.lease is the timer of the lease, and changes when a bid wins. That timer has run
+        # since the bid was sent. Setting it again makes it count from now.
         if self.lease is not None and self.lease is not before:
             self.set_timer(self.lease, self.settings.held_lease_seconds)
 
@@ -63,6 +65,8 @@ class CountsFromAsking(BaseReplicatedValue):
     @override
     def send_accept(self, accept: Accept) -> None:
         super().send_accept(accept)
+        # A master renews its lease by proposing a NewMaster link. Restart the timer of the current
+        # lease as soon as that proposal is sent.
         if self.lease is not None and isinstance(accept.value, NewMaster):
             self.set_timer(self.lease, self.settings.held_lease_seconds)
 
@@ -88,6 +92,8 @@ class CountsFromCatchUp(BaseReplicatedValue):
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
+        # After a catch-up, *learned* is None. The correct server would bid again; this one starts
+        # a lease timer (LEASE_LEFT is one of two) and trusts it.
         if learned is None and self.lease is None and self.master == self.uid:
             self.lease = Timer.LEASE_LEFT
             self.set_timer(self.lease, self.settings.held_lease_seconds)
@@ -119,6 +125,7 @@ class HandsOverWithItsLease(BaseReplicatedValue):
         lease = self.lease
         super().send_accept(accept)
         if lease is not None and self.lease is None and isinstance(accept.value, NewMaster):
+            # super() has just given up the lease. Take it back, and do not cancel its timer.
             self.lease = lease
             del self.outbox.timers[lease]
 
@@ -145,6 +152,8 @@ class ForgetsLeasesAtRestart(BaseReplicatedValue):
     @override
     def joined(self) -> None:
         super().joined()
+        # On a restart, super() begins to wait out the master's lease. End that wait at once, by
+        # acting as if its timer had fired.
         self.cancel_timer(Timer.FOREIGN_LEASE)
         self.timeout(Timer.FOREIGN_LEASE)
 
@@ -166,6 +175,8 @@ class ForgetsLeasesInCatchUp(BaseReplicatedValue):
     @override
     def instance_began(self, *, learned: Link | None) -> None:
         super().instance_began(learned=learned)
+        # After a catch-up, *learned* is None, and super() begins to wait out the master's lease.
+        # End that wait at once, by acting as if its timer had fired.
         if learned is None:
             self.cancel_timer(Timer.FOREIGN_LEASE)
             self.timeout(Timer.FOREIGN_LEASE)

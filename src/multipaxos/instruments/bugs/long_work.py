@@ -39,7 +39,7 @@ class WaitsOutItsEstimate(BaseReplicatedValue):
 
     @override
     def have_peers_applied(self) -> bool:
-        """Take no message as evidence."""
+        """Assume that the peers still apply the long link, whatever their messages show."""
         return False
 
 
@@ -59,7 +59,7 @@ class CountsHeldRequests(BaseReplicatedValue):
 
     @override
     def mark_held(self, request_ids: Iterable[RequestID]) -> None:
-        """Mark none."""
+        """Mark no request as held, so that all of them count against the queue's limit."""
 
 
 @of_waiting("forgotten-in-queue", breaks=(NO_INTERRUPTION,), plan=WITHOUT_FAULTS | {"sessions": 3})
@@ -67,8 +67,9 @@ class ForgetsWaitingUpdates(BaseReplicatedValue):
     """
     Gives up on a request that many have passed.
 
-    Mistake: the chain remembers only its newest clients, and a request that is older than all of
-    them counts as unknown. But the server that keeps it queued has seen every link since.
+    Mistake: the chain remembers only its newest clients, so the server answers "outcome unknown" to
+    a queued request that is older than all of them. But the server has seen every link since it
+    queued the request, and could tell that none of them applied it.
 
     Rule: a session may expire only when no request of it can still be under way (Ongaro, Consensus:
     Bridging Theory and Practice, 2014, section 6.3).
@@ -78,7 +79,7 @@ class ForgetsWaitingUpdates(BaseReplicatedValue):
 
     @override
     def renew_updates(self, effect: Effect) -> None:
-        """Answer what the chain no longer vouches for."""
+        """Give up on the queued requests that are too old; super() would renew their age."""
         for update in tuple(self.queue.values()):
             self.settle(update, effect.snapshot)
 
@@ -88,8 +89,9 @@ class MovesASlowScript:
     """
     Applies a slow script at a later time.
 
-    Mistake: the script has turned a date into a lifetime when it began. Other writes have passed it
-    since, and advanced the time, so the key outlives that date.
+    Mistake: the script turns a key's expiry date into a lifetime, counted from the script's start.
+    Other writes overtake the script and advance the time. The lifetime is then counted from that
+    later time, so the key outlives its date.
 
     Rule: what a command takes from the clock is fixed once, and is replicated with it (Castro and
     Liskov, Practical Byzantine Fault Tolerance, 1999, section 4.6).
@@ -99,7 +101,7 @@ class MovesASlowScript:
 
     @staticmethod
     def plant(node: Any) -> None:
-        """Hide that a run has set an expiry, so that its effects do not keep their time."""
+        """Hide that a script has set an expiry, so that its writes do not carry its start time."""
         on_run = node.threads.on_run
 
         def hide_expiry(run: Any) -> None:

@@ -70,7 +70,9 @@ class UsesNumberOneTwice(BaseReplicatedValue):
 
     @override
     def start_round(self) -> None:
-        """Use number 1 regardless, without super()'s check of the local acceptor."""
+        """Use number 1 whenever the chain names this server as the master."""
+        # super() also requires that this server was elected since its last start, and that it has
+        # neither proposed nor promised anything in this instance.
         if self.master == self.uid:
             number_one = ProposalID(MASTERS_NUMBER, self.uid)
             self.send_accept(self.paxos.skip_prepare(number_one, self.paxos.wish))

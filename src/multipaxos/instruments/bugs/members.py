@@ -58,6 +58,8 @@ class ChangesAtOnce(BaseReplicatedValue):
         super().receive_accept(message)
 
     def _count_with(self, link: Link) -> None:
+        # Work out the members that the proposed link would leave, and let them vote on that link
+        # itself. The charter holds the list of members.
         after = apply_link(
             self.snapshot,
             self.instance,
@@ -98,6 +100,8 @@ class VotesBeforeItIsNamed(BaseReplicatedValue):
     def _take_place(self) -> None:
         super()._take_place()
         charter = self.snapshot.charter
+        # A server is expected once an operator has added it, until a link names it a member. This
+        # one already votes, and counts quorums as if all pending changes were complete.
         if charter is not None and _is_expected(charter, self.uid):
             self.is_member = True
             self._name_voters(charter.expected_voters)
@@ -126,6 +130,7 @@ class HelpsAnybody(BaseReplicatedValue):
 
     @override
     def lists(self, uid: PeerID) -> bool:
+        # The correct server sends the chain's data only to members, and to servers about to join.
         return True
 
 
@@ -150,6 +155,7 @@ class IgnoresItsSuccessor(BaseReplicatedValue):
 
     @override
     def hear_of_successor(self, successor: Successor, *, told_by: str) -> None:
+        # The correct server halts here if the successor has replaced its chain.
         pass
 
 
@@ -164,7 +170,7 @@ class CopiesAsSuccessor(BaseReplicatedValue):
     Lets a copy replace its original.
 
     Mistake: "whoever restores a backup has lost the cluster". An operator tries a backup on a spare
-    host. As soon as that reaches the real servers, they stop for it.
+    host. As soon as the real servers hear of the copy, they take it for their successor and stop.
 
     Rule: a backup does not say what it is restored for, so the operator does. A copy gets an origin
     of its own, and is the successor of no chain.
@@ -174,6 +180,8 @@ class CopiesAsSuccessor(BaseReplicatedValue):
 
     @override
     def chain_to_succeed(self) -> str:
+        # super() checks whether the backup is restored as a copy. This always names the backup's
+        # chain as the one that the new chain replaces.
         return "" if self.backup is None else self.backup.chain_id
 
 
@@ -197,6 +205,8 @@ class RecoversWithoutUsers(BaseReplicatedValue):
 
     @override
     def go_on_alone(self) -> None:
+        # This method is the recovery. super() copies the shared users into the new chain, so erase
+        # them first.
         if (charter := self.snapshot.charter) is not None:
             self.snapshot = replace(self.snapshot, charter=replace(charter, users=None))
         super().go_on_alone()

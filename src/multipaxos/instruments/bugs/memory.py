@@ -26,8 +26,8 @@ class ForgetsItsPromise(PaxosInstance):
     """
     Forgets its promise when it restarts.
 
-    Mistake: only the acceptance is on the disk. After a restart the server accepts a proposal that
-    it had promised to ignore, and the proposer holding that promise never finds out.
+    Mistake: a restart loads the acceptance, but not the promise. The server then accepts a proposal
+    that it had promised to ignore, and the proposer holding that promise never finds out.
 
     Rule: the acceptor's promise survives its crash: it is in stable storage before the answer
     leaves (Paxos Made Simple, 2.5).
@@ -38,6 +38,7 @@ class ForgetsItsPromise(PaxosInstance):
     def __init__(self, *arguments: Any, **options: Any) -> None:
         """Resume from the saved state, without its promise."""
         super().__init__(*arguments, **options)
+        # Only the promise that the acceptance implies is left. Any higher promise is lost.
         self.state = replace(self.state, promised_id=self.state.accepted_id)
 
 
@@ -93,4 +94,6 @@ class VotesAtOnce(BaseReplicatedValue):
         super()._take_place()
         charter = self.snapshot.charter
         if charter is not None:
+            # The charter lists the members. super() also compares the server's birth, a random id
+            # that is drawn anew when the state file is lost. This test compares only the name.
             self.is_member = charter.member(self.uid) is not None

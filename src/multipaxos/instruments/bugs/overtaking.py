@@ -23,9 +23,9 @@ class SavesVotesWithTheirLink(SpeedHooks):
     """
     Saves a link once: when it is decided.
 
-    Mistake: a decided link need not be saved before the next vote, so the votes that decide it are
-    treated alike: one save for all that happens in a link. But a decision can be relearned from
-    others, and a server's own promise cannot.
+    Mistake: the save of a decision may wait, so the server lets the save of its votes wait too, and
+    saves once for each link. But a decision can be relearned from others, and a server's own
+    promise cannot.
 
     Rule: an acceptor records its response in stable storage before it sends the response (Paxos
     Made Simple, 2.5).
@@ -35,6 +35,7 @@ class SavesVotesWithTheirLink(SpeedHooks):
 
     @override
     def save_may_wait(self, saved: DurableState, state: DurableState) -> bool:
+        # Put off every save, even of a vote, while the server is at the link that it last saved.
         return state.instance == saved.instance or super().save_may_wait(saved, state)
 
 
@@ -83,7 +84,7 @@ class OvertakesTheDecidingVote(SpeedHooks):
 
     @override
     def may_overtake_save(self, message: Message | ChainMessage) -> bool:
-        """Send any Accept before the save, without super()'s check of what that holds."""
+        """Send any Accept before the save, even if that save holds the deciding vote."""
         return isinstance(message, Accept)
 
     @override
@@ -119,6 +120,7 @@ class CountsTheMastersAccept(BaseReplicatedValue):
         super().receive_accept(message)
         number = message.proposal_id
         if number.number == MASTERS_NUMBER and number.uid != self.uid and updates_in(message.value):
+            # Make up an Accepted from the master, and handle it as if it had arrived.
             self.take_later(Accepted(acceptor=number.uid, proposal_id=number, value=message.value))
 
 

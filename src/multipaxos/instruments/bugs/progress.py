@@ -27,7 +27,7 @@ class NeverRepeats(BaseReplicatedValue):
 
     @override
     def timeout(self, timer: Timer) -> None:
-        """Ignore the timers that would retransmit, without calling super()."""
+        """Ignore the timers that repeat a request, take over a link, or retry a lost round."""
         if timer not in (Timer.RETRANSMIT, Timer.TAKEOVER, Timer.BACKOFF):
             super().timeout(timer)
 
@@ -52,6 +52,8 @@ class BacksOffInStep(BaseReplicatedValue):
     @override
     def receive_prepare(self, message: Prepare) -> None:
         super().receive_prepare(message)
+        # To provoke the duel, this proposer also gives up its round as soon as it sees a higher
+        # Prepare. The correct one waits until acceptors refuse it.
         if LOWEST < self.paxos.proposal_id < message.proposal_id:
             self.round_lost(message)
 
@@ -84,6 +86,7 @@ class WaitsForCompany(BaseReplicatedValue):
     @override
     def next_link(self) -> Link | None:
         link = super().next_link()
+        # Here a batch counts as full with two updates. A single one is held back, with no timer.
         return None if isinstance(link, Updates) and len(self.queue) == 1 else link
 
 
@@ -111,4 +114,5 @@ class BidsAgainAndAgain(MasterLease):
     @override
     def _has_bid_in_flight(self) -> bool:
         """Leave out super(), which counts expired bids too."""
+        # self.bid is None once the bid has expired, even if its link is still in flight.
         return self.bid in self.links_in_flight()

@@ -42,7 +42,8 @@ class SkipsPhaseOne(PaxosInstance):
     @override
     def prepare(self) -> Prepare:
         proposal_id = super().prepare().proposal_id
-        # Send an Accept where a Prepare belongs.
+        # The caller broadcasts whatever this method returns. So it sends an Accept for the
+        # proposer's own value, its wish, where a Prepare belongs.
         return self.skip_prepare(proposal_id, self.wish)  # type: ignore[return-value]
 
 
@@ -67,6 +68,8 @@ class ChangesItsMind(PaxosInstance):
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
         if message.proposal_id == self.proposal_id and message.accepted_id > self.adopted_id:
+            # Forget that the Accept was sent. super() then adopts the reported value, and returns
+            # a second Accept under the same number.
             self.asked_to_accept = False
         return super().receive_promise(message)
 
@@ -83,7 +86,8 @@ class ForgetsItsNumbers(PaxosInstance):
 
     Mistake: the proposer counts from scratch after each restart, without asking its own acceptor,
     which knows better. It mistakes promises and values still in flight from before for current
-    ones. To play that here, a server's acceptor refuses all of that server's own requests.
+    ones. Here the server's acceptor also refuses the server's own requests, because it would
+    otherwise save their numbers.
 
     Rule: different proposals have different numbers; each proposer remembers in stable storage the
     highest number that it has used (Paxos Made Simple, 2.5).
@@ -99,6 +103,7 @@ class ForgetsItsNumbers(PaxosInstance):
 
     @override
     def receive_prepare(self, message: Prepare) -> Promise | Nack:
+        # Refusing its own requests keeps their numbers off the disk, as if the proposer had none.
         own = message.proposal_id.uid == self.uid
         return self.nack(message.proposal_id) if own else super().receive_prepare(message)
 
@@ -129,6 +134,7 @@ class KeepsItsOwnValue(PaxosInstance):
 
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
+        # Erase what the acceptor reports. super() then finds no value to adopt, and sends its own.
         unread = replace(message, accepted_id=LOWEST, accepted_value=None)
         return super().receive_promise(unread)
 
@@ -145,7 +151,8 @@ class AdoptsAnyValue(PaxosInstance):
     Adopts any reported value, not the highest.
 
     Mistake: the proposer knows that it must adopt an accepted value, but not that it matters which
-    one. A value that only a minority accepted long ago displaces the chosen one.
+    one. It takes the last one reported, so a value that only a minority accepted long ago can
+    displace the chosen one.
 
     Rule: of the values that the promises report, the one with the highest number binds (Paxos Made
     Simple, 2.2, P2c); lower ones were proposed by those who did not see it chosen.
@@ -157,6 +164,8 @@ class AdoptsAnyValue(PaxosInstance):
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
         if message.accepted_id > LOWEST and not self.asked_to_accept:
+            # super() adopts a reported value only if its number is above adopted_id. After this
+            # reset, every report passes that test and overwrites the one before it.
             self.adopted_id = LOWEST
         return super().receive_promise(message)
 
@@ -180,6 +189,8 @@ class CountsPromisesTwice(PaxosInstance):
         is_repeated = message.acceptor in self.promised_by
         missing = self.quorums.acceptors - self.promised_by
         if is_repeated and missing and message.proposal_id == self.proposal_id:
-            # Only the count matters here, not the names.
+            # This has the effect of `promises += 1`. The correct proposer has no counter: it keeps
+            # a set of names, which a repeated promise does not enlarge. So to count the promise
+            # again, add the name of an acceptor that has not promised.
             self.promised_by.add(min(missing))
         return super().receive_promise(message)

@@ -33,11 +33,13 @@ class RetriesUnderANewID:
 
     @staticmethod
     def plant(account: Any) -> None:
-        """Name a request anew whenever it is sent."""
+        """Give a request a new id whenever it is sent."""
         sessions, submit = account.requests.sessions, account.requests.sessions.submit
 
         def submit_unnamed(submission: Any) -> None:
             submit(submission)
+            # make builds the message for each attempt, and normally reuses the first id. _named
+            # takes a new id each time.
             submission.call.make = partial(sessions._named, command=submission.command)
 
         sessions.submit = submit_unnamed
@@ -63,6 +65,7 @@ class TimesOutDuringAPop:
 
         def time_up(waiter: Any) -> None:
             if waiter.pop is not None and waiter.pop.on_outcome is not None:
+                # Ignore the outcome of the pop that is under way, and reply nil to the client.
                 waiter.pop.on_outcome, waiter.pop = lambda _outcome: None, None
                 waits.remove(waiter)
                 waiter.on_outcome(None)
@@ -91,6 +94,8 @@ class ResumesOneLinkLate:
     @staticmethod
     def plant(account: Any) -> None:
         """Advance the position at each change of server."""
+        # The proxy calls tell_all when it changes servers. feed.after is the last link whose
+        # messages it has, so adding 1 skips a link.
         feed, tell_all = account.feed, account.feed.tell_all
 
         def resume_late() -> None:

@@ -26,8 +26,8 @@ class PromisesOfTooFew(UncheckedQuorums):
     Mistake: "phase 1 only clears the way, so a few promises do". The few may not be among those
     that accepted the chosen value, and then report nothing.
 
-    Rule: every quorum that promises intersects every quorum that accepts: with promises of 1 and
-    acceptances of 2 of 3 they need not (Flexible Paxos, Howard et al., 2016, section 3).
+    Rule: every quorum that promises intersects every quorum that accepts (Flexible Paxos, Howard et
+    al., 2016, section 3). Of 3 acceptors, the 1 that promises may not be among the 2 that accept.
 
     Met: where flexible quorums are configured as two numbers and nobody adds them up; the safe way
     round, 3 promises and 1 acceptance, looks just as odd.
@@ -67,6 +67,7 @@ class HalfIsEnough(UncheckedQuorums):
     @classmethod
     def of(cls, acceptors: Collection[PeerID]) -> Self:
         """Use half of *acceptors*, rounded up, for both phases."""
+        # This is the fewest votes that pass the test `votes >= servers / 2`: 2 of 4, but 2 of 3.
         half = (len(set(acceptors)) + 1) // 2
         return cls(acceptors=frozenset(acceptors), promise_size=half, accept_size=half)
 
@@ -96,7 +97,7 @@ class EitherMembership(UncheckedQuorums):
 
     @classmethod
     def of(cls, acceptors: Collection[PeerID]) -> Self:
-        """Treat the first half of *acceptors* as the old members, the last half as the new."""
+        """Size both quorums as a majority of the old members, or of the equally many new ones."""
         part = len(set(acceptors)) // 2 + 1
         majority = part // 2 + 1
         return cls(acceptors=frozenset(acceptors), promise_size=majority, accept_size=majority)
@@ -104,6 +105,8 @@ class EitherMembership(UncheckedQuorums):
     @override
     def have_promised(self, uids: Collection[PeerID]) -> bool:
         """Return whether *uids* are a majority of the old members, or of the new ones."""
+        # No change of members takes place here; the cluster is always in the middle of one. Of
+        # five servers, the first three stand for the old members, and the last three for the new.
         members = sorted(self.acceptors)
         part = len(members) // 2 + 1
         return any(

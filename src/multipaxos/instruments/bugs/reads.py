@@ -88,7 +88,7 @@ class ReadsFromAnybody(BaseReplicatedValue):
     Reads from its own state, master or not.
 
     Mistake: every server has the value, so any may be asked. One that is cut off, or only a little
-    behind, returns what was overwritten long ago.
+    behind, returns a value that has since been overwritten.
 
     Rule: a read goes through the chain like an update, or to a master whose lease runs (Herlihy and
     Wing, Linearizability, 1990; Paxos Made Live, Chandra et al., 2007, 5.2).
@@ -131,4 +131,5 @@ class ReadsBeforeApplying(BaseReplicatedValue):
     @override
     def last_link_ahead_of(self, read: Command) -> int:
         """Wait for nothing while a link is being applied."""
+        # A read waits for the link that this method returns. The previous link is applied already.
         return self.instance - 1 if self.is_applying else super().last_link_ahead_of(read)

@@ -26,14 +26,15 @@ class ForgetsItsGrant(Heartbeats):
     Mistake: the reply only says "you are still my master". A moment later the old wait ends, and
     this server helps a rival, while the master counts on it for a whole lease.
 
-    Rule: who grants a lease refuses all others for its term (Gray and Cheriton, Leases, 1989, 2).
+    Rule: a server that grants a lease refuses all rivals until that lease ends (Gray and Cheriton,
+    Leases, 1989, 2).
 
     Met: where local reads are added to a leader's heartbeats, which were never a promise.
     """
 
     @override
     def lease_renewed(self) -> None:
-        """Leave out super() at a follower, which would start its timer again."""
+        """Skip super() at a follower, so that its wait for the lease does not start again."""
         if self.master == self.uid:
             super().lease_renewed()
 
@@ -44,7 +45,7 @@ class GrantsDespitePromise(Heartbeats):
     Grants a renewal after promising a rival.
 
     Mistake: after a restart this server respects the master again, so it seems free to grant. But
-    its promise still counts, and the rival needs nothing more of it.
+    the promise that it gave a rival before the restart still counts toward that rival's quorum.
 
     Rule: a promise cannot be taken back (Paxos Made Simple, 2.2), so only a server that has given
     none can keep a rival out.
@@ -54,6 +55,8 @@ class GrantsDespitePromise(Heartbeats):
 
     @override
     def _may_back_renewal(self) -> bool:
+        # super() also requires that this server has promised no rival in this instance, and that
+        # the master has made a new bid since this server started.
         return self.snapshot.charter is not None
 
 
@@ -73,6 +76,8 @@ class HelpsItsRival(Heartbeats):
 
     @override
     def vote_refusal(self, proposal_id: ProposalID) -> Refusal | None:
+        # This form of super() skips the method of Heartbeats, in which a master refuses rivals
+        # while it trusts a lease that a heartbeat renewed.
         return super(Heartbeats, self).vote_refusal(proposal_id)
 
 
@@ -91,6 +96,8 @@ class KeepsRenewalForNewMembers(Heartbeats):
 
     @override
     def send_accept(self, accept: Accept) -> None:
+        # This form of super() skips the method of Heartbeats, in which a master gives up a lease
+        # that a heartbeat renewed before it proposes a change of members.
         super(Heartbeats, self).send_accept(accept)
 
 
@@ -110,6 +117,8 @@ class RenewsAloneWhileApplying(Heartbeats):
     @override
     def _ask_for_grants(self) -> None:
         super()._ask_for_grants()
+        # While it applies a long link of its own, the master counts a grant from every peer,
+        # without waiting for any reply.
         for uid in self.peers if self.awaits_own_link else ():
             self._count_grant(uid)
 
@@ -130,4 +139,5 @@ class GrantsAgain(Heartbeats):
 
     @override
     def _is_repeated(self, request: RenewLease) -> bool:
+        # super() recognizes a request that it has granted before, by its bid and its count.
         return False

@@ -24,7 +24,8 @@ class IgnoresRequestIDs(BaseReplicatedValue):
     Applies a request as often as it is sent.
 
     Mistake: a client that got no answer asks again, through another server; both servers propose
-    the request, and both proposals are chosen. So an increment counts twice.
+    the request, and both proposals are chosen. The servers ignore the request's id, so an increment
+    counts twice.
 
     Rule: each request is applied once. The client gives it an id, and the state machine remembers
     each client's latest id (Schneider, State Machine Approach, 1990; Viewstamped Replication
@@ -41,6 +42,8 @@ class IgnoresRequestIDs(BaseReplicatedValue):
 
     @override
     def resolve(self, resolution: Resolution) -> None:
+        # A session holds a client's latest request id, and super() skips a request that it finds
+        # there. So erase the sessions of this link's writers first: every request then looks new.
         if isinstance(resolution.value, Updates):
             repeated = {
                 update.request_id.client
@@ -79,6 +82,8 @@ class TakesAgeFromNewestTry(BaseReplicatedValue):
 
     @override
     def propose_updates(self, requests: Iterable[tuple[RequestID, Command, int | None]]) -> None:
+        # The third item is the link at which the client first asked. With None in its place,
+        # super() uses the link in progress.
         super().propose_updates((request_id, command, None) for request_id, command, _ in requests)
 
 
@@ -107,6 +112,8 @@ class ForgetsTheNewestClient(BaseReplicatedValue):
     def advance_instance(self, instance: int, snapshot: Snapshot, *, learned: Link | None) -> None:
         before, after = self.snapshot.sessions, snapshot.sessions
         forgotten = {client: before[client] for client in before if client not in after}
+        # The correct code has already evicted the oldest clients from *snapshot*. Put them back,
+        # and drop as many of the newest instead. Sessions are ordered from oldest to newest.
         if learned is not None and forgotten:
             older = list(after.items())[: -len(forgotten)]
             snapshot = replace(snapshot, sessions={**forgotten, **dict(older)})

@@ -30,6 +30,8 @@ class SavesAfterSending(BaseReplicatedValue):
     @override
     def take_outbox(self) -> Outbox:
         outbox = super().take_outbox()
+        # The outbox holds the save and the messages of one event. Hold the save back until the
+        # next event, so that the messages leave without it.
         late, self._late = self._late, outbox.save
         return replace(outbox, save=late)
 
@@ -39,8 +41,9 @@ class SavesHalf(BaseReplicatedValue):
     """
     Saves its votes, and not the value.
 
-    Mistake: two things change together and are saved separately, so a crash or an oversight can
-    leave one without the other: a server that is at link 7 with the value of link 3.
+    Mistake: the position in the chain and the value change together, but are not saved together.
+    Here the value is not saved at all, so a server restarts at link 7 without the result of the
+    links before it.
 
     Rule: the state machine's state is the result of applying all links so far, in order and once
     each (Paxos Made Simple, 3; Schneider, State Machine Approach, 1990).

@@ -38,7 +38,9 @@ class KeepsEffectsOfScripts(BaseReplicatedValue):
 
     @override
     def evaluated(self, link: Link | None, after: Sequence[Link] = ()) -> Link | None:
-        """Replace the queued scripts too."""
+        """Replace each queued script by its writes, so that it is never run again."""
+        # super() runs the scripts and puts their writes into the link. It leaves the scripts in the
+        # queue, to be run again if another link is chosen.
         link = super().evaluated(link, after)
         for update in () if link is None else updates_in(link):
             self.queue[update.request_id] = update
@@ -81,8 +83,9 @@ class TrustsTheAskedServer(BaseReplicatedValue):
     """
     Proposes an EXEC without a second check.
 
-    Mistake: the server that was asked has seen the keys unwritten. But it knows nothing of the
-    links between its own newest one and that of the transaction, so an update is lost.
+    Mistake: the server that the client asked has seen no write to the watched keys, and the
+    proposer trusts that. But a link that the asked server had not yet learned may write such a key
+    before the transaction, and that update is lost.
 
     Rule: a transaction is validated against all that commit before it (Kung and Robinson, On
     Optimistic Methods for Concurrency Control, 1981, section 3).
@@ -92,5 +95,5 @@ class TrustsTheAskedServer(BaseReplicatedValue):
 
     @override
     def is_unwritten(self, in_flight: Sequence[Effect], link: int, names: Sequence[str]) -> bool:
-        """Find no write."""
+        """Report that no watched key was written, without super()'s look at the newer links."""
         return True

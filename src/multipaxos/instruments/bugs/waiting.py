@@ -54,7 +54,8 @@ class PopsFromItsOwnState:
 
     @staticmethod
     def plant(node: Any) -> None:
-        """Answer each blocking pop from the server's state."""
+        """Answer each blocking pop from the server's own state, without waiting for its link."""
+        # "B" selects the commands whose names begin with it, such as BLPOP.
         answer_from_own_state("B", node)
 
 
@@ -73,7 +74,8 @@ class PopsForNobody:
 
     @staticmethod
     def plant(node: Any) -> None:
-        """Submit no push on behalf of a pop."""
+        """Drop the push that would put the popped element back."""
+        # The server submits its pops, and such pushes, under client ids that begin with "pop".
         submit = node.requests.submit
 
         def never_put_back(asked: RequestID, command: Command, on_outcome: Any, **how: Any) -> None:
@@ -102,6 +104,8 @@ class KeepsSubscribersPastASnapshot:
         hear = node.back_end._hear  # noqa: SLF001 - a bug knows the code that it breaks
 
         def overlook_jumps(news: object, keys: object) -> None:
+            # Changes means that a snapshot has skipped links. The correct code also interrupts the
+            # subscribers then; this only serves the blocked clients.
             if isinstance(news, Changes):
                 node.back_end.waiters.serve_soon(keys)
             else:
@@ -132,6 +136,7 @@ class TakesHearingForHealth:
             hear(envelope)
             charter = node.replica.snapshot.charter
             if member := charter and charter.member(envelope.sender):
+                # Only an answer to a probe shows that a peer hears this server. Make one up.
                 answer = IAmAt(
                     asked_in=node.replica.birth,
                     asked_at=node.clock.seconds(),
