@@ -29,6 +29,8 @@ def signatures() -> dict[str, list[inspect.Signature]]:
             for key, method in inspect.getmembers(thing, inspect.isfunction):
                 _, *parameters = inspect.signature(method).parameters.values() or [None]
                 found[key].append(inspect.Signature(parameters))
+                if name == "Value":
+                    found[f"store.{key}"].append(found[key][-1])
     return dict(found)
 
 
@@ -45,9 +47,10 @@ def mistakes_in(text: str) -> Iterator[str]:
         if isinstance(call, ast.Call) and isinstance(call.func, ast.Name | ast.Attribute):
             plain = [each for each in call.args if ast.unparse(each) != "..."]
             keywords = {each.arg: None for each in call.keywords if each.arg}
-            if not any(_accepts(each, plain, keywords) for each in signatures()[name]) or (
-                not owner and "=None" in code
-            ):
+            known = signatures().get(owner + name, signatures()[name])
+            # In a signature, such an argument would seem to be allowed by position.
+            is_signature = not owner and "=None" in code
+            if is_signature or not any(_accepts(each, plain, keywords) for each in known):
                 yield code
 
 

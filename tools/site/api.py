@@ -27,6 +27,8 @@ PAGES = {
     "To watch and test runs": "instruments",
 }
 """The page for each section of the list, in the order of the menu."""
+FIRST = ("join", "join_async", "connect", "connect_async", "Value", "ReplicatedDict", "Lock")
+"""The names that most readers look for. The others follow in the order of the list."""
 WITH_MEMBERS = ("multipaxos", "multipaxos.client", "multipaxos.recipes", "composable_paxos")
 """The modules whose classes are shown with their methods. A documented method is a promise."""
 INTERNAL = {"after_fork", "options", "server", "leases", "runner"}
@@ -50,7 +52,7 @@ def pages(root: Path) -> dict[str, str]:
         for row in re.finditer(r"(?m)^\| `([\w.]+)` \|(.*)\|$", section):
             module, names, links = row[1], re.findall(r"`(\w+)`", row[2]), []
             entries = []
-            for name in names:
+            for name in sorted(names, key=lambda name: (*FIRST, name).index(name)):
                 thing = getattr(import_module(module), name)
                 place = f"api-{page}.md#{module}.{name}"
                 # A class or function that several modules offer is shown once.
@@ -113,7 +115,7 @@ def _class(doc: Class, name: str, *, has_members: bool) -> Iterator[str]:
         yield _markdown(inspect.getdoc(doc.obj.__init__) if doc.obj.__init__.__doc__ else "")
     for key, member in members.items() if has_members else ():
         if key[0] != "_" and key not in INTERNAL and member.docstring:
-            yield f"#### `{name}.{key}`"
+            yield f"#### `{key}` {{#{name}.{key}}}"
             if isinstance(member, Function):
                 yield _code(_signature(member, key, getattr(doc.obj, key)))
             elif isinstance(member, Variable):
