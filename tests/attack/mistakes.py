@@ -30,6 +30,7 @@ MISTAKES = {
     "duplicated promise counted twice": Mistake(
         2, 102, {"self.promises[sender] =": "self.promises[len(self.promises)] ="}
     ),
+    "duplicated vote counted twice": Mistake(2, 35, {"if sender not in voters:": "if True:"}),
     "no retransmission": Mistake(
         2, 2, {'self.set_timer("retry", random.uniform(0.1, 0.3))': "pass"}
     ),
@@ -40,6 +41,15 @@ MISTAKES = {
     ),
     "number reused after a restart": Mistake(
         3, 41, {'disk.get("round", 0)': "0", "max(self.round, self.promised[0])": "self.round"}
+    ),
+    "promise from before a crash counted": Mistake(
+        3,
+        620,
+        {
+            'disk.get("round", 0)': "0",
+            "max(self.round, self.promised[0])": "self.round",
+            ">= self.promised:": "> self.promised:",
+        },
     ),
     "restart forgets the accepted value": Mistake(3, 30, {'disk.get("accepted")': "None"}),
     "promise of an older round counted": Mistake(2, 59, {'body["ballot"] != self.ballot or ': ""}),

@@ -200,7 +200,7 @@ def test_a_value_that_nobody_proposed_breaks_validity(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "report, lack",
     [
-        ("1, None", "only null, which is a no-op"),
+        ("1, None", "only null, which no client proposed"),
         ('1 + body["msg_id"], body["value"]', "but not slot 1"),
     ],
 )

@@ -122,7 +122,7 @@ class Consensus(Workload):
         if max(reported) > slot:
             return f"it has reported slot {max(reported)}, but not slot {slot}"
         if not self.knows[node]:
-            return "it has reported only null, which is a no-op"
+            return "it has reported only null, which no client proposed"
         return "none of the slots that it has reported holds that value"
 
 

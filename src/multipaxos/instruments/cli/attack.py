@@ -32,6 +32,7 @@ from multipaxos.instruments.attack.campaign import (
     setups,
     to_file,
 )
+from multipaxos.instruments.attack.causes import likely_cause
 from multipaxos.instruments.attack.key_value import FIELDS
 from multipaxos.instruments.attack.picture import clients_view, excerpt, scene_of
 from multipaxos.instruments.attack.process import CannotStartError, Program
@@ -47,6 +48,7 @@ from multipaxos.instruments.attack.shrink import script_of
 from multipaxos.instruments.attack.steps import FAULTS, USUAL_FAULTS, Action, Setup
 from multipaxos.instruments.cli.lab_page import open_lab
 from multipaxos.instruments.cli.options import PAGE_OPTIONS, check_replaceable, port_option
+from multipaxos.instruments.course.hints import usual_causes
 from multipaxos.instruments.course.milestones import MILESTONES
 from multipaxos.instruments.diagram.text import draw_with_legend
 from multipaxos.trace import printable
@@ -199,7 +201,17 @@ def _attack(program: Program, options: dict[str, Any]) -> tuple[Run, int]:
         console.print(textwrap.fill(OTHER_WORKLOAD, WIDTH))
     if run.steps:
         _save(program, outcome)
+    if options["milestone"] is not None and likely_cause(run) is None:
+        _tell_usual_causes(console, options["milestone"], run)
     return run, EXIT_FAILED
+
+
+def _tell_usual_causes(console: Console, milestone: int, run: Run) -> None:
+    assert run.violation is not None
+    if causes := usual_causes(milestone, run.violation.rule):
+        console.print(f"\nIn milestone {milestone}, the most common causes of this are:")
+        for cause in causes:
+            console.print(textwrap.fill(cause, WIDTH, initial_indent="- ", subsequent_indent="  "))
 
 
 def _may_be_for_another_workload(run: Run) -> bool:
@@ -304,5 +316,7 @@ def tell_failure(console: Console, run: Run) -> None:
     for line in map(printable, str(violation).splitlines()):
         is_quotation = line.startswith(" ")
         console.print(line if is_quotation else textwrap.fill(line, width), style=f"bold {RED}")
+    if cause := likely_cause(run):
+        console.print(f"\n{textwrap.fill(f'Likely cause: {cause}', width)}")
     if not run.is_lockstep and any(e.step and e.step.action is Action.REPEAT for e in run.events):
         console.print("Some messages arrived twice, which Maelstrom never does; see --faults.")

@@ -1,0 +1,49 @@
+"""A student is told the likely cause of a failure, and is not told a wrong one."""
+
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from tests.attack.mistakes import MISTAKES
+from tests.attack.support import HASTY, attacked, server, solution
+
+from multipaxos.cli import main
+from multipaxos.instruments.attack.causes import likely_cause
+
+NAMED = {
+    "duplicated promise counted twice": "seems to count it twice",
+    "duplicated vote counted twice": "seems to count it twice",
+    "promise from before a crash counted": "sent before its crash",
+}
+
+
+@pytest.mark.parametrize("name", [name for name, one in MISTAKES.items() if one.milestone <= 3])
+def test_only_a_mistake_that_the_run_shows_is_named(tmp_path: Path, name: str) -> None:
+    """The other mistakes get the milestone's common causes."""
+    mistake = MISTAKES[name]
+    command = solution(tmp_path, mistake.solution, mistake)
+
+    cause = likely_cause(attacked(command, mistake.milestone, only=mistake.run).last)
+
+    assert NAMED[name] in str(cause) if name in NAMED else cause is None
+
+
+@pytest.mark.parametrize(
+    "methods, said",
+    [
+        (HASTY, "In milestone 1, the most common causes of this are:\n- The proposer sends"),
+        ("    def on_propose(self, *_): self.decided(1, None)", "decided null, which no client"),
+    ],
+    ids=["common", "null"],
+)
+def test_the_report_has_either_the_likely_cause_or_the_common_ones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, methods: str, said: str
+) -> None:
+    """Never both."""
+    monkeypatch.chdir(tmp_path)
+    words = ["attack", "--milestone", "1", "--timeout", "100", "--", *server(tmp_path, methods)]
+
+    printed = CliRunner().invoke(main, words).output
+
+    assert said in printed
+    assert ("Likely cause" in printed) != ("most common causes" in printed)
