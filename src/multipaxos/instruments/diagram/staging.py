@@ -245,7 +245,9 @@ class _Stager:
         self._live(event)
         if words is None or (is_first_start and fields["memory"]):
             return
-        if event.kind == "saved" and self._is_untold_proposal(place, event):
+        if event.kind == "timer fired" and fields["timer"] == "retransmit":
+            words = self._retransmission(place)
+        elif event.kind == "saved" and self._is_untold_proposal(place, event):
             words = f"has accepted {fields['accepted']} {brief(fields['value'])}"
             yield from self._turn_to(place, fields["instance"], routine)
         elif event.kind == "saved" and not self._must_be_shown(event):
@@ -261,6 +263,12 @@ class _Stager:
             kind=event.kind,
             saved=event.kind not in TRIGGERS and self._mark(event.server),
         )
+
+    def _retransmission(self, place: int) -> str:
+        """Return what a proposer does when the timer at *place* tells it to repeat its request."""
+        effects = [self.events[effect] for effect in self.index.causes.effects(place)]
+        sent = [each.fields["message"]["type"] for each in effects if each.kind == "sent"]
+        return f"sends {sent[0]} again" if sent else "times out"
 
     def _is_untold_proposal(self, place: int, save: TraceEvent) -> bool:
         """Tell whether a server has saved its own proposal, and crashed before it could say so."""

@@ -342,7 +342,7 @@ def _timer(fields: Fields) -> str:
 
 _TIMERS = {
     "backoff": "tries again",
-    "retransmit": "repeats its Prepare or Accept",
+    "retransmit": "repeats its request",
     "election": "seeks mastership",
 }
 """Notes for timers that fire. The other timers cause events of their own."""
