@@ -319,6 +319,22 @@ def test_a_cut_in_two_is_one_wall_and_no_message_is_delivered_through_it(page: P
     assert page.one("[data-manual=messages] [data-command^='drop #']").is_enabled()
 
 
+def test_the_network_menu_shows_the_partition_that_is_in_force(page: Page) -> None:
+    """It follows the moment that is shown."""
+
+    def groups() -> list[str]:
+        return [str(one.get_attribute("value")) for one in page.all("[aria-label^='Group of']")]
+
+    page.open_script("propose A x\npartition A C | B\n")
+    page.click("[data-manual=network] summary")
+    page.wait(lambda: groups() == ["1", "2", "1"] or None, "B on the other side")
+
+    page.show_script("propose A y\n")
+
+    assert page.run("return document.querySelector('#ring .ring-wall')") is None
+    page.wait(lambda: groups() == ["1", "1", "1"] or None, "one group")
+
+
 def test_two_settings_are_counted_below_their_diagrams(page: Page) -> None:
     """The page says what both runs came to."""
     page.open_script(BEGUN)

@@ -500,6 +500,37 @@ def test_a_phone_shows_all_five_servers_and_the_present(page: Page) -> None:
     assert 0 < page.one("#spacetime .st-present line").rect["y"] - view["y"] < view["height"]
 
 
+CLIPPED = """
+const cutBy = (frame) => (label) => {
+  const [inner, outer] = [label, frame].map((one) => one.getBoundingClientRect());
+  return [outer.left, outer.right].some((edge) => inner.left + 1 < edge && edge < inner.right - 1);
+};
+const within = (frame, labels) => [...document.querySelectorAll(`${frame} ${labels}`)]
+  .filter(cutBy(document.querySelector(frame)));
+return [
+  ...within("#tabs", "button"),
+  ...within("#ring", "text"),
+  ...within("#spacetime", ".st-name"),
+  ...[...document.querySelectorAll(".caption-words")]
+    .filter((words) => words.scrollHeight > words.clientHeight + 1),
+].map((label) => label.textContent);
+"""
+
+
+@pytest.mark.parametrize("scenario", ["09_partition_of_five&at=90", "19b_quorums_that_do_not_meet"])
+def test_a_phone_shows_the_caption_and_the_ring_together(page: Page, scenario: str) -> None:
+    """The time bar covers neither, and no label is cut off."""
+    page.resize(390, 700)
+    page.open(f"#scenario={scenario}")
+    page.settle()
+
+    ring, time_bar = page.one("#ring").rect, page.one("footer").rect
+
+    assert 0 < page.one("#caption").rect["y"] < ring["y"]
+    assert ring["y"] + ring["height"] <= time_bar["y"]
+    assert page.run(CLIPPED) == []
+
+
 def test_a_value_from_right_to_left_leaves_the_proposal_number_whole(page: Page) -> None:
     """The browser must not take the 2 of 2.A for a part of the value."""
     page.open_script("propose A \N{HEBREW LETTER SHIN}\ndeliver all\n")

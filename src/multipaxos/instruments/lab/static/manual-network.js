@@ -5,12 +5,17 @@ import { domNode } from "./dom.js";
 import { manualAct, manualButton, manualRow } from "./manual-act.js";
 import { manualIsHeld } from "./manual-commands.js";
 
-/** Return what fills the network's menu: it keeps which server is in which group while it is open. */
+/** Return what fills the network's menu. It shows the groups that are in force, and keeps the user's changes until those change. */
 export function createManualNetwork(actions) {
-  const groups = new Map();
+  let groups = new Map();
+  let shown = null;
   return (body, { run, at }) => {
     const { blocked } = run.state(at);
     const servers = run.payload.servers;
+    if (shown !== JSON.stringify([servers, blocked])) {
+      shown = JSON.stringify([servers, blocked]);
+      groups = manualGroupsInForce(servers, blocked);
+    }
     const isManual = manualIsHeld(run, at);
     body.replaceChildren(
       manualRow(
@@ -23,14 +28,27 @@ export function createManualNetwork(actions) {
   };
 }
 
+/** Return each server's group. A server is in the first group with which it can still talk in some direction. */
+function manualGroupsInForce(servers, blocked) {
+  const isBlocked = (from, to) => blocked.some(([sender, receiver]) => sender === from && receiver === to);
+  const sides = [];
+  for (const uid of servers) {
+    const side = sides.find((others) => others.some((other) => !isBlocked(uid, other) || !isBlocked(other, uid)));
+    if (side) side.push(uid);
+    else sides.push([uid]);
+  }
+  return new Map(sides.flatMap((side, index) => side.map((uid) => [uid, String(index + 1)])));
+}
+
 function manualGroups(servers, groups, actions) {
+  const numbers = servers.map((_, index) => String(index + 1));
   const choices = servers.map((uid) => {
     const onchange = ({ target }) => groups.set(uid, target.value);
-    const select = controlSelect(["1", "2", "3"], groups.get(uid), { "aria-label": `Group of ${uid}`, onchange });
+    const select = controlSelect(numbers, groups.get(uid), { "aria-label": `Group of ${uid}`, onchange });
     return domNode("label", { class: "bar" }, uid.slice(0, 12), select);
   });
   const cut = ({ target }) => {
-    const sides = ["1", "2", "3"].map((group) => servers.filter((uid) => (groups.get(uid) ?? "1") === group)).filter((side) => side.length);
+    const sides = numbers.map((group) => servers.filter((uid) => (groups.get(uid) ?? "1") === group)).filter((side) => side.length);
     if (sides.length < 2) actions.notice("Put the servers into two groups at least.");
     else manualAct(target, [`partition ${sides.map((side) => side.join(" ")).join(" | ")}`], actions);
   };

@@ -126,7 +126,7 @@ export function createSpacetimeView(element, store, actions, { compared = false 
     spacer.style.width = `${placed.width}px`;
     // If the columns do not fit, show the servers rather than the clients beside them.
     const xs = placed.columns.filter(({ client }) => !client).map(({ x }) => x);
-    if (known.run !== run || known.width !== width) scroller.scrollLeft = Math.min(xs[0] - 2 * em, xs.at(-1) + 3 * em - width);
+    if (known.run !== run || known.width !== width) scroller.scrollLeft = Math.min(xs[0] - 2 * em, scroller.scrollWidth - width);
   };
 
   const draw = () => {
