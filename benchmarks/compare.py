@@ -154,7 +154,7 @@ def headline_of(rows: Sequence[Sequence[str]]) -> str:
     if not (lone and many):
         return ""
     return (
-        f"Beside etcd on one machine, a lone write takes {lone} times as long, "
+        f"Beside etcd on one machine, both without TLS, a lone write takes {lone} times as long, "
         f"and 256 clients make {many} times as many writes."
     )
 

@@ -54,8 +54,8 @@ def main(clients: int, seconds: float, repeat: int, *, rewrites: bool) -> None:
     paragraphs = [report.table(COLUMNS, rows), f"{machine}\n{report.medians_of(repeat, seconds)}"]
     first, *_, last = LOADS
     headline = (
-        f"RedisRaft is faster: with {clients} clients, we reach {shares[first]:.2f} of its rate "
-        f"for {first}, and only {shares[last]:.2f} for {last}."
+        f"With {clients} clients, RedisRaft is {1 / shares[first]:.1f} times as fast for {first}, "
+        f"and {1 / shares[last]:.0f} times as fast for {last}."
     )
     report.publish("raft", paragraphs, rewrites=rewrites, headline=headline)
 

@@ -188,6 +188,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "python": check_python,
     "text output": check_python,
     "python file": check_live_python,
+    "python join": check_live_python,  # tests/live/test_join.py runs it.
     "python live": check_live_python,
     "text output live": check_python,
     "python embedded": check_live_python,

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.docs.documents import blocks_in
 from tests.live.joined import SECRET, Machine, machine, post, until
 
 __all__ = ["machine"]
@@ -53,6 +54,16 @@ def application(request, respond):
 def alone(machine: Machine) -> str:
     """Return the list of a private cluster."""
     return f"localhost:{machine.port()}"
+
+
+def test_the_readme_s_program_prints_what_its_comment_says(machine: Machine) -> None:
+    """Only the port differs, and the patience that a busy machine needs."""
+    (program,) = (each.text for each in blocks_in("README.md") if each.kind == "python join")
+    program = program.replace('"localhost"', f'"{alone(machine)}", timeout_seconds=100')
+
+    printed = machine.start("-c", program).finish()
+
+    assert printed.strip() == program.rpartition("# ")[2].strip()
 
 
 @pytest.mark.parametrize(
