@@ -46,12 +46,14 @@ def play(
     Install the set-up ``main``; return the visits, and the result.
 
     A small letter is a visit to a host that keeps running, and a capital one a restart. A host's
-    script exits with its entry in *codes*, where ``?a`` stands for the check of A. *ask* returns
-    the statuses after the visits so far.
+    script exits with its entry in *codes*, where ``?a`` stands for the check of A, and ``!a`` for
+    the question whether A has data. *ask* returns the statuses after the visits so far.
     """
     visits: list[str] = []
 
     def update(_: object, uid: str, *options: str) -> int:
+        if "--has-data" in options:
+            return codes.get(f"!{uid.lower()}", 0)
         if "--check" in options:
             return codes.get(f"?{uid.lower()}", 0)
         visits.append(uid.lower() if "--keep-running" in options else uid)
@@ -205,6 +207,7 @@ PROGRAMS = {
     "bin/id": "echo 0",
     "bin/sleep": "",
     "bin/sync": "",
+    "bin/chown": "",
     "bin/journalctl": "",
     "bin/logger": "grep ' info ' >>$HOME/journal",
     "bin/systemctl": """case $* in
@@ -241,7 +244,6 @@ def host(tmp_path: Path) -> Path:
     config.write_text(config.read_text().replace("/var/lib/multipaxos", str(root / "var")))
     code, said = script(root)
     assert code == 0, said
-    (root / "var").mkdir()
     (root / "var/A.state").touch()
     return root
 

@@ -9,6 +9,7 @@ from zipfile import ZipFile
 
 import pytest
 from click.testing import CliRunner, Result
+from tests.cli.test_members import member
 from tests.docs.documents import blocks_in
 
 from multipaxos.cli import main, members
@@ -28,6 +29,7 @@ def in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(plan, "hash_password", lambda text: hash_password(text, cost=1))
     monkeypatch.setattr("multipaxos.cli.deployment.setup.ask_all", lambda _: {})
+    monkeypatch.setattr("multipaxos.cli.deployment.setup.is_open", lambda _: False)
 
 
 def run(line: str) -> Result:
@@ -155,7 +157,8 @@ def test_no_configuration_lists_a_former_member(line: str, monkeypatch: pytest.M
     config = Path("main/cluster.toml")
     config.write_text(config.read_text().replace("[servers.C]", "# In Oslo.\n[servers.C]"))
     monkeypatch.setenv("MULTIPAXOS_CONFIG", str(config))
-    for name in ("ask_chain", "_await_vote", "_await_next_link"):
+    monkeypatch.setattr(members, "ask_chain", lambda *_, **__: [*map(member, "ABC")])
+    for name in ("_await_vote", "_await_next_link"):
         monkeypatch.setattr(members, name, lambda *_: None)
 
     run(line)
@@ -409,13 +412,13 @@ def test_a_proxy_that_does_not_fit_changes_nothing(words: str, listed: str, said
 def test_removing_a_server_that_serves_says_what_follows(monkeypatch: pytest.MonkeyPatch) -> None:
     """That is how a drill begins. A dead or retired server is removed without a word."""
     run(f"setup main {THREE}")
-    found = {"B": {"phase": "serving"}, "C": {"phase": "removed"}}
+    found = {"B": {"phase": "serving", "chain": "9c61"}, "C": {"phase": "removed"}}
     monkeypatch.setattr("multipaxos.cli.deployment.setup.ask_all", lambda _: found)
 
     said = run("setup main --remove B --remove C").stderr
 
     assert "no longer lists B, but" in said
-    assert "A restore from this folder stops those servers, unless it has --copy" in said
+    assert "A restore from this folder needs --copy for a drill, or --force to stop" in said
 
 
 def test_a_folder_with_only_new_servers_is_for_a_restore() -> None:

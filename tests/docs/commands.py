@@ -107,7 +107,7 @@ def check_shell(command: str) -> None:  # noqa: C901 - a case for each program
                 name = variable.partition("=")[0]
                 assert f"$({name})" in makefile, f"{command}: nothing uses {name}"
         case ["python3", "-m", "venv", _] | [
-            "openssl" | "scp" | "ssh" | "export" | "for" | "mv" | "cp" | "sleep",
+            "openssl" | "scp" | "ssh" | "export" | "(for" | "mv" | "cp" | "rm" | "sleep",
             *_,
         ]:
             pass  # tests/tls and tools/hosts run what is said of certificates and of a set-up.

@@ -170,9 +170,16 @@ def check_exchange(block: Block, _directory: Path) -> None:
             assert line["body"]["in_reply_to"] == before["body"]["msg_id"]
 
 
+def check_unit(block: Block, _directory: Path) -> None:
+    """Hold an override of a unit's command against the command line; tools/hosts installs it."""
+    section, cleared, command = block.text.splitlines()
+    assert (section, cleared) == ("[Service]", "ExecStart=")
+    check_command(command.removeprefix("ExecStart=/opt/multipaxos/.venv/bin/").replace("%i", "A"))
+
+
 def check_elsewhere(block: Block, _directory: Path) -> None:
     """Hold what is typed into a shell against what the checkout offers."""
-    for line in block.text.replace("\\\n", " ").splitlines():
+    for line in block.text.replace(" && \\\n", "\n").replace("\\\n", " ").splitlines():
         check_shell(line.removeprefix("$ "))
 
 
@@ -193,6 +200,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "text output live": check_python,
     "python embedded": check_live_python,
     "text output embedded": check_python,
+    "ini": check_unit,
     "toml": check_toml,
     "toml users": check_users,
     "toml pyproject": check_pyproject,

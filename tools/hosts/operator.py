@@ -23,13 +23,18 @@ class Write(NamedTuple):
     applied: int
 
 
-def manual(section: str, checkout: Path = CHECKOUT) -> list[list[str]]:
-    """Return the commands of each block in a *section* such as ``running.md#Back up``."""
+def blocks(section: str, checkout: Path = CHECKOUT, kind: str = "console shell") -> list[str]:
+    """Return the text of each block in a *section* such as ``running.md#Back up``."""
     page, heading = section.split("#")
-    text = (checkout / "docs" / page).read_text(encoding="utf-8").replace("\\\n    ", "")
+    text = (checkout / "docs" / page).read_text(encoding="utf-8")
     below = text.split(f"# {heading}\n")[1].split("\n#")[0]
-    blocks = re.findall(r"```console shell\n(.*?)```", below, re.DOTALL)
-    return [re.findall(r"^\$ (.*)", block, re.MULTILINE) for block in blocks]
+    return re.findall(rf"```{kind}\n(.*?)```", below, re.DOTALL)
+
+
+def manual(section: str, checkout: Path = CHECKOUT) -> list[list[str]]:
+    """Return the single commands of each block in a *section*."""
+    apart = (block.replace(" && \\\n    ", "\n$ ") for block in blocks(section, checkout))
+    return [re.findall(r"(?m)^\$ (.*)", re.sub(r"\\\n +", "", block)) for block in apart]
 
 
 def tell(text: str) -> None:

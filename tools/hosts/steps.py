@@ -1,12 +1,14 @@
 """The steps of the play, in order. Faults and checks are ours; the work is the manual's."""
 
+import shlex
 import sys
 import time
 from collections.abc import Callable
+from itertools import pairwise
 from pathlib import Path
 
 from tools.hosts.machines import CHECKOUT, WAIT_SECONDS, run, wait_for
-from tools.hosts.operator import Operator, manual
+from tools.hosts.operator import Operator, blocks, manual
 
 LAST_RELEASE = "d7f09ab7"
 
@@ -15,11 +17,11 @@ SET_UP, DOWNLOAD = manual(FIRST_DAY)
 (INSTALL,) = manual("running.md#Change a host")
 (BACK_UP,) = manual("running.md#Back up")
 (RESTORE,) = manual("disasters.md#Restore")
-(DRILL,) = manual("disasters.md#Drill")
+DRILL, WIPE = manual("disasters.md#Drill")
 UPGRADE, FINISH, GO_BACK = manual("upgrading.md#The steps")
 (HAND_OVER,) = manual("running.md#Move the master")
 REPLACE, GROW, RETIRE = manual("running.md#Change the members")
-RECOVER, FORGET = manual("disasters.md#When a majority is gone for good")
+LOOK, RECOVER, FORGET = manual("disasters.md#When a majority is gone for good")
 (UNDO,) = manual("disasters.md#Undo a recovery")
 (ADD_PROXY,) = manual("proxy.md#Run it as a service")
 (ADD_VALKEY,) = manual("valkey.md#Run it in production")
@@ -230,6 +232,80 @@ def restore(you: Operator) -> None:
 
 
 @step
+def mistype_backup(you: Operator) -> None:
+    """Paste the runbook with a wrong name, then type on after a failure. Nothing begins empty."""
+    since, runs = time.time(), _runs(you)
+    you.type("rm -f monday.backup", "multipaxos set before-slip yes", *BACK_UP)
+    pasted = blocks("disasters.md#Restore")[0].removeprefix("$ ")
+    you.type(f"bash -c {shlex.quote(pasted.replace('monday', 'mondya'))}", code=2)
+    if _runs(you) != runs:
+        sys.exit("A server has stopped for a backup that does not exist.")
+    _, stop, restore, install = RESTORE
+    you.type(stop)
+    you.type(restore.replace("monday", "mondya"), code=1)
+    you.type(install, code=1, says="neither a state nor a backup on A, B, C")
+    you.type("mv ~/main/cluster.origin ~/origin; mv ~/main/cluster.chain ~/chain || :")
+    you.type(install, code=1, says="neither a state nor a backup")  # As with a folder of 0.9.0.
+    you.type("mv ~/origin ~/main/cluster.origin; mv ~/chain ~/main/cluster.chain || :")
+    you.type(f"{STATUS} --check", code=1)
+    you.type(f"{install} A B C")
+    you.type(install, code=1, says="a new one has begun without data on A, B, C")
+    you.type(f"bash -c {shlex.quote(pasted)}")
+    you.await_serving("ABC")
+    you.type("multipaxos get before-slip", says="yes")
+    you.await_writes()
+    you.excuse(since)
+    _use_proxy(you)
+
+
+@step
+def drill_behind_firewall(you: Operator) -> None:
+    """Forget --copy on a spare host that cannot reach production. Then the firewall opens."""
+    runs, (copy, set_up, *start, restore, install, status) = _runs(you), DRILL
+    replacing, spare = restore.replace(" --copy", ""), you.hosts["D"]
+    you.boot("D")
+    spare.block(you.hosts[name] for name in "ABC")
+    you.type("rm -rf monday.backup ~/drill", *BACK_UP, copy)
+    you.type(set_up.partition(" --remove")[0], *start, replacing)
+    you.type(set_up, says="the cluster still serves there")
+    you.type(install, code=1, says="its backup would stop the cluster")
+    you.type(start[-1], *start)
+    you.type(replacing, code=2, says="was last seen serving at 10.0.0.1:7101")
+    you.type(restore, install)
+    spare.block([])
+    you.type("sleep 5", f"{status} --check", f"{STATUS} --check", *WIPE)
+    you.type("ssh 10.0.0.4 'ls -A /var/lib/multipaxos; ls /etc | grep multipaxos' | grep .", code=1)
+    if _runs(you) != runs:
+        sys.exit("A real server or the proxy has stopped.")
+    you.destroy("D")
+
+
+@step
+def other_state_dir(you: Operator) -> None:
+    """Run a cluster of one with its state in unusual places, and give its server an option."""
+    config, on_host = "~/other/cluster.toml", "ssh 10.0.0.4"
+    you.boot("D")
+    you.type("rm -rf ~/other", "multipaxos setup ~/other D=10.0.0.4 --wheel ~/main/*.whl")
+    you.type("cp -r ~/main/wheels ~/other")
+    places = ("/var/lib/multipaxos", "/srv/a 100%: b", "/home/paxos", "/var/tmp/own")  # noqa: S108
+    for old, new in pairwise(places):
+        you.type(f"""sed -i 's|^"*state_dir.*|"state_dir" = "{new}"|' {config}""")
+        if old != "/var/lib/multipaxos":
+            move = f"systemctl stop multipaxos@D; mkdir {new}; mv '{old}'/* {new}"
+            you.type(f"{on_host} {shlex.quote(move)}")
+        you.type("multipaxos install ~/other", f"multipaxos execute INCR moves --config {config}")
+        you.type(f"""{on_host} "test -s '{new}/D.state'" """)
+    you.type(f"multipaxos get moves --config {config}", says="3")
+    (override,) = blocks("running.md#As a systemd service", kind="ini")
+    folder = you.hosts["D"].root / "etc/systemd/system/multipaxos@D.service.d"
+    folder.mkdir()
+    (folder / "override.conf").write_text(override.replace("--restored", "--without reads"))
+    you.type(f"{on_host} 'systemctl daemon-reload && systemctl restart multipaxos@D'")
+    you.type(f"{on_host} systemctl show -P ExecStart multipaxos@D", says="--without reads")
+    you.destroy("D")
+
+
+@step
 def drill(you: Operator) -> None:
     """Restore a copy on a spare host, with the usual mistakes. No real server or client notices."""
     runs, (copy, set_up, *start, restore, install, status) = _runs(you), DRILL
@@ -238,7 +314,6 @@ def drill(you: Operator) -> None:
     you.type(set_up, says="the cluster still serves there")
     you.type(*start)
     replacing = restore.replace(" --copy", "")
-    you.type(replacing, code=2, says="the old cluster still runs")
     you.type("ssh 10.0.0.4 'echo 10.0.0.1:7101 >/etc/multipaxos/cluster.former'")
     you.type(replacing, code=2, says="the old cluster still runs at 10.0.0.1:7101, and")
     you.type(restore, install, status, f"{status} --json", says="copy-")
@@ -367,6 +442,8 @@ def replace(you: Operator) -> None:
     you.boot("D")
     you.type(REPLACE[0])
     you.type(*INSTALL, code=1, says="without it and B, nothing could be decided")
+    you.type(REPLACE[1], "ssh 10.0.0.4 systemctl stop multipaxos@D")
+    you.type(f"{REPLACE[2]} --wait 1", code=1, says="does not vote yet")
     you.type(*REPLACE[1:])
     you.await_serving("ACD")
     you.type("grep -F 10.0.0.2 ~/main/{.,clients,A,C,D}/cluster.toml", code=1)
@@ -387,7 +464,7 @@ def recover(you: Operator) -> None:
     """Lose all but A, recover, and grow to three. That gives up what A had not yet seen."""
     since = time.time() - 1
     you.destroy("DEF")
-    back_up, look, accept = RECOVER
+    back_up, look, accept = *LOOK, *RECOVER
     you.type("rm -f survivor.backup", back_up)
     you.type(look, code=3)
     you.type(accept)

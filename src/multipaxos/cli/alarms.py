@@ -137,7 +137,7 @@ def alarm_lines(found: Found, width: int) -> Iterator[Text]:
         yield from wrapped(said, WAITS_STYLE, width)
     for said in _broken_routes(found):
         yield from wrapped(said, WAITS_STYLE, width)
-    for said in (*_outsiders(found), *_ignored_users(found)):
+    for said in filter(None, (why_not_founded(found), *_outsiders(found), *_ignored_users(found))):
         yield from wrapped(said, WAITS_STYLE, width)
     statuses = answered(found)
     for uid, status in statuses.items():
@@ -178,6 +178,20 @@ def why_users_ignored(status: Mapping[str, Any]) -> str:
     return printable(
         f"ignores its users' file {own}, which is older than the cluster's, {used}. Install the "
         "newest one, or make this one the newest with 'multipaxos users FILE touch'"
+    )
+
+
+def why_not_founded(found: Found) -> str:
+    """Name the listed servers that keep a new cluster from forming; nothing if there are none."""
+    statuses = answered(found)
+    absent = [uid for uid in found if uid not in statuses and not is_refusal(found[uid])]
+    if not (statuses and absent) or any(status.get("chain") for status in statuses.values()):
+        return ""
+    removals = " ".join(f"--remove {printable(uid)}" for uid in absent)
+    return (
+        f"A new cluster needs all listed servers, so start {names(absent)}. If you are restoring a "
+        "backup, take any server that is gone out of the configuration: in a set-up, run "
+        f"'multipaxos setup DIR {removals}', and install."
     )
 
 

@@ -1,6 +1,5 @@
 """How client commands find their cluster, log in, and open their connections."""
 
-import os
 import socket
 from dataclasses import replace
 from functools import cache
@@ -85,11 +84,7 @@ def client_config(path: Path | None, *, takes_hosts: bool = False) -> Config:
 
 def _tls_files(configured: TlsFiles | None, patroni: PatroniSection | None) -> TlsFiles | None:
     """Return this command's TLS files; options, or else *patroni*, override the *configured*."""
-    if configured is not None and configured.client_ca_file is None:
-        own = filter(None, (configured.certificate_file, configured.key_file))
-        if not all(os.access(path, os.R_OK) for path in own):
-            # These are a server's files, which its clients do not need.
-            configured = replace(configured, certificate_file=None, key_file=None)
+    configured = configured and configured.of_server_for_client()
     named = {
         name.removeprefix("tls_"): path for name, path in given_login().items() if "tls_" in name
     }

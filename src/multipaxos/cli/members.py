@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
+from pathlib import Path
 from typing import Any
 
 import click
@@ -82,7 +83,8 @@ def members(
 
     "add D" adds server D and waits until it runs, has caught up, and votes. "replace B D" gives B's
     vote to D. "remove B" removes B, or cancels its addition. The running servers need no new
-    configuration; D's own must list D and the members.
+    configuration; D's own must list D and the members. In a set-up, repeat a "replace" or "remove"
+    that was interrupted, so that B is taken out of the folder too.
 
     Exit code 0: done. Exit code 1: the servers refused, no server answered, or the new server does
     not vote yet. Exit code 2: the command is invalid.
@@ -101,10 +103,17 @@ def members(
             _await_vote(targets, uid, wait_seconds)
         case "replace", (old, uid):
             where = _addresses(targets, uid, peer, client)
-            ask_chain(targets, lambda value: value.replace_member(old, uid, **where, force=force))
+            if not _was_replaced(targets, old, by=uid):
+                ask_chain(
+                    targets, lambda value: value.replace_member(old, uid, **where, force=force)
+                )
             _await_vote(targets, uid, wait_seconds)
             if old != uid:
                 _strike_from_set_up(targets, old)
+        case "remove", (uid,) if _is_only_in_set_up(targets, uid):
+            said = f"{uid} is no member"
+            tell(targets, f"done: {said}", done=said, uid=uid, votes=False)
+            _strike_from_set_up(targets, uid)
         case "remove", (uid,):
             link = ask_chain(targets, lambda value: value.remove_member(uid, force=force))
             _await_next_link(targets, uid, link, wait_seconds)
@@ -160,18 +169,42 @@ def _addresses(
     return {"peer": str(peer), "client": str(client)}
 
 
-def _strike_from_set_up(targets: Targets, uid: str) -> None:
-    """If the configuration is that of a set-up, remove the former member *uid* there too."""
-    from multipaxos.cli.deployment.folder import SetUp, is_set_up
+def _set_up_with(targets: Targets, uid: str) -> Path | None:
+    """Return the folder of the configuration, if it is a set-up that lists *uid*."""
+    from multipaxos.cli.deployment.folder import is_set_up
 
     path = targets.config.path
     # Behind an address in --via, there may be another cluster.
     if path and is_set_up(path.parent) and uid in targets.config.servers and targets.identities:
+        return path.parent
+    return None
+
+
+def _is_only_in_set_up(targets: Targets, uid: str) -> bool:
+    """Tell whether the set-up lists *uid* although it is no member, as after an interruption."""
+    return _set_up_with(targets, uid) is not None and all(
+        member.uid != uid for member in ask_chain(targets, Value.members, is_read=True)
+    )
+
+
+def _was_replaced(targets: Targets, old: str, *, by: str) -> bool:
+    """Tell whether an interrupted command has begun this change, and left *old* in the set-up."""
+    if old == by or _set_up_with(targets, old) is None:
+        return False
+    found = {member.uid: member for member in ask_chain(targets, Value.members, is_read=True)}
+    return by in found and (old not in found or found[by].replaces == old)
+
+
+def _strike_from_set_up(targets: Targets, uid: str) -> None:
+    """If the configuration is that of a set-up, remove the former member *uid* there too."""
+    from multipaxos.cli.deployment.folder import SetUp
+
+    if folder := _set_up_with(targets, uid):
         try:
-            set_up = SetUp.open(path.parent)
+            set_up = SetUp.open(folder)
             set_up.remove(uid)
             set_up.save()
-            said = f"no longer lists {uid}: run 'multipaxos install {quoted(path.parent)}'."
+            said = f"no longer lists {uid}: run 'multipaxos install {quoted(folder)}'."
         except (BadInputError, ConfigError) as error:
             said = f"still lists {uid}: {error}"
         click.echo(f"The set-up {said}", err=True)

@@ -8,6 +8,7 @@ from typing import IO
 
 import click
 
+from multipaxos.chain.succession import origin_of
 from multipaxos.cli.backup import PIPE, in_words
 from multipaxos.cli.connections import client_config, login_options
 from multipaxos.cli.entry import BadInputError, refusing
@@ -26,7 +27,7 @@ from multipaxos.cli.targets import Targets
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import AuthenticationError
 from multipaxos.configuration.config import Config
-from multipaxos.configuration.former_servers import read_former_servers
+from multipaxos.configuration.former_servers import UNKNOWN, read_former_servers
 from multipaxos.configuration.user_editions import edition_of
 from multipaxos.configuration.users import read_text_and_users
 from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
@@ -85,7 +86,7 @@ def restore(
     checks FILE, and puts a copy into SERVER's state directory. When all servers run, they form a
     new cluster with that state, and SERVER sends it to the others. It refuses if SERVER, or a
     configured server that answers, has data. It needs --force if a server in cluster.former still
-    serves. It cannot check servers that it does not reach.
+    serves, or served when "multipaxos setup" removed it.
 
     Exit code 0: start the servers now. Exit code 1: the backup is damaged, or this release cannot
     run it. Exit code 2: the servers already have a state, the old ones still serve, or the command
@@ -136,9 +137,16 @@ def _check_runs(header: Header, state: str | None) -> None:
 
 def _refuse_if_old_servers_decide(config: Config, header: Header) -> None:
     """Refuse to stop a working cluster. The new servers would call their former ones at once."""
-    former = () if config.path is None else read_former_servers(config.path)
+    former = {} if config.path is None else read_former_servers(config.path)
     listed = {server.peer for server in config.servers.values()}
-    peers = [peer for peer in dict.fromkeys(former) if peer not in listed]
+    peers = [peer for peer in former if peer not in listed]
+    # Their silence would prove nothing: a firewall usually keeps a drill's host from the peer port.
+    if seen := [peer for peer in peers if former[peer] in (origin_of(header.chain), UNKNOWN)]:
+        raise BadInputError(
+            f"Not done: the old cluster was last seen serving at {', '.join(map(str, seen))}, and "
+            "this restore would stop it as soon as it can be reached. For a drill, use --copy. To "
+            "replace it, stop or fence its servers, and use --force."
+        )
     if running := still_deciding(config, peers, header.chain):
         raise BadInputError(
             f"Not done: the old cluster still runs at {', '.join(map(str, running))}, and this "

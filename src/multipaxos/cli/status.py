@@ -41,7 +41,7 @@ VALUE_WIDTH_MIN = 10
 
 @click.command()
 @click.argument("uids", metavar="[SERVER]...", nargs=-1)
-@click.option("--check", is_flag=True, help="Exit with code 3 if no write can succeed.")
+@click.option("--check", is_flag=True, help="Exit with code 3 if too few servers take part.")
 @cluster_options(timeout=timeout_option(default=2.0))
 def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
     """

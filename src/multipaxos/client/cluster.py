@@ -74,7 +74,10 @@ def pool_for(  # noqa: PLR0913 - it takes the arguments of connect
         if config.tls is not None:
             ca_file = ca_file or config.tls.ca_file
             if certificate_file is None and key_file is None:
-                certificate_file, key_file = config.tls.certificate_file, config.tls.key_file
+                # In a file that is only for clients, an unreadable certificate is an error.
+                is_for_servers = config.cluster_key_file or config.users_file
+                own = config.tls.of_server_for_client() if is_for_servers else config.tls
+                certificate_file, key_file = own.certificate_file, own.key_file
     files = (ca_file, certificate_file, key_file)
     tls = _tls_context(files, is_wanted=uses_tls, opens_itself=opens_itself)
     record = record or ChainRecord(None if config is None else config.path, endpoints)

@@ -2,11 +2,13 @@
 The list of a cluster's former servers: one peer address on each line.
 
 It is a file beside the configuration, because an earlier release would refuse another key there.
+A comment marks each server that was taken out of the configuration while it still served.
 """
 
 import os
-from collections.abc import Iterable
+from collections.abc import Mapping
 from pathlib import Path
+from typing import TypeAlias
 
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.text_file import TextFileError, read_text
@@ -15,6 +17,12 @@ HEADING = (
     "# The peer addresses of former servers. After a recovery or a restore, the servers keep\n"
     "# telling these to stop. Delete the line of a host that can never come back.\n"
 )
+MARK = "last seen serving"
+UNKNOWN = "unknown"
+"""Stands for the origin of a server that ran, but did not tell its status."""
+
+FormerServers: TypeAlias = Mapping[Address, str]
+"""For each peer address, the origin of the chain that was last seen served there; empty if none."""
 
 
 def former_path(config_path: Path) -> Path:
@@ -22,17 +30,25 @@ def former_path(config_path: Path) -> Path:
     return config_path.with_suffix(".former")
 
 
-def read_former_servers(config_path: Path) -> tuple[Address, ...]:
-    """Return the addresses that are listed beside *config_path*, or raise ConfigError."""
+def read_former_servers(config_path: Path) -> FormerServers:
+    """Return the servers that are listed beside *config_path*, or raise ConfigError."""
     path = former_path(config_path)
     try:
         lines = read_text(path).splitlines() if os.path.lexists(path) else []
     except (OSError, TextFileError) as error:
         raise ConfigError(f"cannot read {path}: {error}") from error
-    words = filter(None, (line.partition("#")[0].strip() for line in lines))
-    return tuple(parse_address(word, f"each line of {path}") for word in words)
+    former = {}
+    for line in lines:
+        word, _, comment = line.partition("#")
+        if word.strip():
+            address = parse_address(word.strip(), f"each line of {path}")
+            former[address] = comment.partition(MARK)[2].strip()
+    return former
 
 
-def written(addresses: Iterable[Address]) -> str:
-    """Return the text of a list with these *addresses*."""
-    return HEADING + "".join(f"{address}\n" for address in dict.fromkeys(addresses))
+def written(former: FormerServers) -> str:
+    """Return the text of a list of the *former* servers."""
+    return HEADING + "".join(
+        f"{address}  # {MARK} {origin}\n" if origin else f"{address}\n"
+        for address, origin in former.items()
+    )

@@ -1,5 +1,6 @@
 """The TLS settings of a configuration: the paths of its files."""
 
+import os
 from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
@@ -31,6 +32,13 @@ class TlsFiles:
         """Return the same files with absolute paths."""
         paths: dict[str, Any] = {key: path.absolute() for key, path in self._paths().items()}
         return replace(self, **paths)
+
+    def of_server_for_client(self) -> Self:
+        """Return these files of a server, without a certificate that is unreadable and optional."""
+        own = filter(None, (self.certificate_file, self.key_file))
+        if self.client_ca_file is None and not all(os.access(path, os.R_OK) for path in own):
+            return replace(self, certificate_file=None, key_file=None)
+        return self
 
     def stamp(self) -> tuple[tuple[int, ...] | None, ...]:
         """Return metadata of the files that reveals a change without reading them."""

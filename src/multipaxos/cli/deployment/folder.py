@@ -7,13 +7,13 @@ The originals are the files at its top, those in ``clients``, and each server's 
 import os
 import shutil
 import tomllib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Self
 
-from multipaxos.chain.succession import Successor
+from multipaxos.chain.succession import Successor, origin_of
 from multipaxos.cli.deployment import kubernetes, plan, valkey
 from multipaxos.cli.deployment.config import DERIVED, Servers, for_servers, listing
 from multipaxos.cli.deployment.proxies import (
@@ -30,7 +30,6 @@ from multipaxos.cli.parameters import read_user_text
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import chain_record
 from multipaxos.configuration import former_servers
-from multipaxos.configuration.address import Address
 from multipaxos.configuration.advice import quoted
 from multipaxos.configuration.certificates import Pair, hosts_of, issue, why_untrusted
 from multipaxos.configuration.cluster_key import read_keys
@@ -44,6 +43,7 @@ CONFIG_LENGTH_MAX = 2**20
 CHAIN = chain_record.beside(Path(plan.CONFIG)).name
 CHAINS = chain_record.with_addresses(Path(CHAIN)).name
 FORMER = former_servers.former_path(Path(plan.CONFIG)).name
+ORIGIN = "cluster.origin"
 
 
 def is_set_up(folder: Path) -> bool:
@@ -73,8 +73,8 @@ class SetUp:
     text: str
     pending: plan.Files = field(default_factory=dict)
     removed: list[str] = field(default_factory=list)
-    former: tuple[Address, ...] = ()
-    """The peer addresses of the servers that it has listed before."""
+    former: former_servers.FormerServers = field(default_factory=dict)
+    """The servers that it has listed before."""
     followed: Successor | None = None
     """The chain that :meth:`follow` has put among the pending files."""
 
@@ -112,6 +112,14 @@ class SetUp:
     def is_for_kubernetes(self) -> bool:
         """Whether its servers are pods."""
         return self._has(kubernetes.KUSTOMIZATION)
+
+    @property
+    def origin(self) -> str:
+        """The origin of the cluster that it has had; empty if none is known."""
+        if self._has(ORIGIN):
+            return self._read(ORIGIN).decode(errors="replace").strip()
+        successor = self._successor()
+        return origin_of(successor.chain_id) if successor else ""
 
     @property
     def hosts(self) -> dict[str, list[str]]:
@@ -170,24 +178,40 @@ class SetUp:
             self.followed = successor
             self.pending[CHAIN] = chain_record.text_of(successor).encode()
 
+    def note_origin(self, origin: str) -> None:
+        """Remember that its cluster has this *origin*."""
+        self.pending[ORIGIN] = f"{origin}\n".encode()
+
+    def note_members(self, origin: str, peers: Collection[str]) -> None:
+        """Note that the cluster of this *origin* now has members only at these addresses."""
+        self._list_former(
+            {
+                peer: "" if served == origin and str(peer) not in peers else served
+                for peer, served in self.former.items()
+            }
+        )
+
     def add(self, servers: Servers) -> None:
         """List the *servers* too."""
         self.text = listing(self.text, {**self.config.servers, **servers})
 
-    def remove(self, uid: str) -> None:
-        """No longer list the server or proxy *uid*. A server's address becomes a former one."""
+    def remove(self, uid: str, *, serves: str = "") -> None:
+        """
+        No longer list the server or proxy *uid*. A server's address becomes a former one.
+
+        *serves* is the origin of the chain that the server still serves, if any.
+        """
         self.removed.append(uid)
         if uid in self.proxies:
             self.list_proxies({name: each for name, each in self.proxies.items() if name != uid})
             return
         others = {name: each for name, each in self.config.servers.items() if name != uid}
-        self.former = (*self.former, self.config.server(uid).peer)
+        self._list_former({**self.former, self.config.server(uid).peer: serves})
         if not others:
             raise BadInputError(
                 f"{uid} is the last server in {self.folder}: add a new one in the same command."
             )
         self.text = listing(self.text, others)
-        self.pending[FORMER] = former_servers.written(self.former).encode()
 
     def certify(self, uid: str, hosts: Sequence[str]) -> None:
         """Give the folder *uid* a new certificate for *hosts*."""
@@ -238,6 +262,11 @@ class SetUp:
         with writing(self.folder, BadInputError):
             self._tidy(files, wheel)
         return [name for name in changed if Path(name).name != plan.REVISIONS]
+
+    def _list_former(self, former: former_servers.FormerServers) -> None:
+        if former != self.former:
+            self.former = former
+            self.pending[FORMER] = former_servers.written(former).encode()
 
     def _refuse_shared_names(self) -> None:
         taken = {plan.CLIENTS, "wheels", *map(str.lower, self.config.servers)}

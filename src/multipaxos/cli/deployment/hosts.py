@@ -22,6 +22,8 @@ from multipaxos.configuration.users import changes_between, parse_users, read_us
 
 EXIT_NEEDS_RESTART = 3
 EXIT_OLD_FOLDER = 4
+EXIT_NEVER_HAD_DATA = 6
+EXIT_LOST_DATA = 7
 EXIT_OF_SSH = 255
 UNCHANGED = "Nothing was changed: "
 OLD_FOLDER = (

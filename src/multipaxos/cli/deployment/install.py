@@ -8,9 +8,9 @@ from pathlib import Path
 import click
 
 from multipaxos.chain.succession import origin_of
-from multipaxos.cli.alarms import names
+from multipaxos.cli.alarms import names, why_not_founded
 from multipaxos.cli.connections import login_options
-from multipaxos.cli.deployment import checks
+from multipaxos.cli.deployment import checks, origin
 from multipaxos.cli.deployment.folder import SetUp
 from multipaxos.cli.deployment.hosts import (
     EXIT_NEEDS_RESTART,
@@ -46,7 +46,7 @@ STEADY_SECONDS = 6.0
     "--force",
     is_flag=True,
     help="Restart a server or keeper that the others need, replace a host's CA, keys or cluster, "
-    "and install from an older copy of DIR.",
+    "begin again without data, and install from an older copy of DIR.",
 )
 @login_options
 def install(
@@ -56,6 +56,7 @@ def install(
     Bring each SERVER's or proxy's host up to date with the set-up DIR, over ssh. Default: all.
 
     It refuses a DIR that is older than the hosts' files, and a release that cannot read the state.
+    Unless servers are named, it also refuses to replace the set-up's cluster with an empty one.
     Users, keys and certificates come first. Servers whose program or configuration changes then
     restart, one at a time. Proxies come last. A set-up for Kubernetes goes to kubectl instead.
 
@@ -87,8 +88,7 @@ def install(
     work = Installation(hosts, wait_seconds, force)
     if not force:
         work.refuse_old_folder([*checks.listed_members(set_up, found), *servers, *proxies])
-    work.update_servers(servers, found)
-    work.update_proxies(proxies)
+    work.update_all(servers, proxies, found, guards_data=not (uids or force))
     if left := [name for name in (*servers, *proxies) if work.codes[name]]:
         raise FailedError(f"Not up to date: {names(left)}. Fix the cause above, and repeat this.")
 
@@ -111,6 +111,25 @@ class Installation:
             raise FailedError(UNCHANGED + said)
         self.codes = {name: code for name, code in codes.items() if code == EXIT_OF_SSH}
 
+    def update_all(
+        self, servers: Sequence[str], proxies: Sequence[str], before: Found, *, guards_data: bool
+    ) -> None:
+        """Update *servers*, then *proxies*. With *guards_data*, refuse an empty cluster."""
+        set_up = self.hosts.set_up
+        if guards_data:
+            origin.refuse_empty_cluster(set_up, before)
+            origin.refuse_empty_hosts(self.hosts, before)
+        origin.note_cluster(set_up, before, may_begin_again=False)
+        set_up.save()
+        self.update_servers(servers, before)
+        after = self.hosts.statuses()
+        if guards_data:
+            origin.refuse_empty_cluster(set_up, after)
+        if advice := why_not_founded(after):
+            click.echo(advice, err=True)
+        origin.note_cluster(set_up, after, may_begin_again=self.force)
+        self.update_proxies(proxies, after)
+
     def update_servers(self, uids: Sequence[str], before: Found) -> None:
         """Give the servers their files, restart those that need it, and see that all serve."""
         if not uids:
@@ -126,16 +145,16 @@ class Installation:
         were_started = any(checks.why_unwell(uid, before) for uid in done)
         self._watch(done, STEADY_SECONDS if were_started else 0.0)
 
-    def update_proxies(self, proxies: Sequence[str]) -> None:
+    def update_proxies(self, proxies: Sequence[str], found: Found) -> None:
         """Tell the clients' folder and the *proxies* of the newest chain, and update these."""
         set_up = self.hosts.set_up
-        statuses = answered(self.hosts.statuses()).values()
+        statuses = answered(found).values()
         for successor in filter(None, map(successor_in, statuses)):
             set_up.follow(successor)
         set_up.save()
         origins = {origin_of(status["chain"]) for status in statuses if status.get("chain")}
-        origin = "several" if len(origins) > 1 else "".join(origins) or "unknown"
-        self.hosts = replace(self.hosts, options=(*self.hosts.options, f"--origin={origin}"))
+        served = "several" if len(origins) > 1 else "".join(origins) or "unknown"
+        self.hosts = replace(self.hosts, options=(*self.hosts.options, f"--origin={served}"))
         # A proxy gets a new program only when the servers have shown that it works.
         are_servers_done = not any(self.codes.get(uid) for uid in set_up.config.servers)
         # The keepers that are down come first, so that they can take over from the others.

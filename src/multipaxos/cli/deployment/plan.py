@@ -1,12 +1,14 @@
 """What ``multipaxos setup`` writes: the contents of each file, by its path in the set-up."""
 
 import io
+import posixpath
 import re
-from collections.abc import Iterable
+import tomllib
+from collections.abc import Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from string import Template
-from typing import TypeAlias
+from typing import Any, TypeAlias
 from zipfile import BadZipFile, ZipFile
 
 from multipaxos.cli.deployment.proxies import ProxyHost
@@ -29,6 +31,7 @@ REQUIREMENTS = "requirements.txt"
 REVISIONS = "revisions"
 WHEEL = re.compile(r"multipaxos-[\w.+-]+\.whl")
 STATE_DIRECTORY = "/var/lib/multipaxos"
+ETC = "/etc/multipaxos"
 
 TEMPLATES = Path(__file__).with_name("templates")
 UNIT = "multipaxos@.service"
@@ -88,7 +91,8 @@ def server_files(uid: str, reloaded: Files, read_at_start: Files, wheel: str, us
         RELOADED=reloaded,
         READ_AT_START=read_at_start,
     )
-    return reloaded | read_at_start | {"install.sh": installer, UNIT: _unit().encode()}
+    unit = _unit(tomllib.loads(read_at_start[CONFIG].decode()))
+    return reloaded | read_at_start | {"install.sh": installer, UNIT: unit.encode()}
 
 
 def proxy_files(name: str, proxy: ProxyHost, reloaded: Files, wheel: str) -> Files:
@@ -128,11 +132,25 @@ def requirements_of(wheel: bytes | None) -> bytes:
     return path.read_text(encoding="utf-8").encode()
 
 
-def _unit() -> str:
-    """Return the shipped unit, without what the configuration says in a set-up."""
+def _unit(config: Mapping[str, Any]) -> str:
+    """Return the shipped unit for a server with this *config*, without what that says itself."""
     text = template(UNIT)
     text = re.sub(r"#.*\nEnvironment=MULTIPAXOS_HOLD_VERSION=1\n", "", text)
-    return re.sub(r" --config (\S+).*", rf"\nEnvironment={CONFIG_VARIABLE}=\1", text)
+    text = re.sub(r" --config (\S+).*", rf"\nEnvironment={CONFIG_VARIABLE}=\1", text)
+    state_dir = _state_dir_on_host(config)
+    if f"{state_dir}/".startswith(f"{STATE_DIRECTORY}/"):
+        return text
+    # The unit hides the homes and /tmp, and makes the rest read-only. A bind mount undoes either.
+    path = f'"{state_dir.replace("%", "%%")}"'
+    text = text.replace(f"RequiresMountsFor={STATE_DIRECTORY}", f"RequiresMountsFor={path}")
+    return text.replace("ProtectHome=yes", f"ProtectHome=tmpfs\nBindPaths={path}")
+
+
+def _state_dir_on_host(config: Mapping[str, Any]) -> str:
+    given = config.get("options", {}).get("state_dir", STATE_DIRECTORY)
+    if not given.isprintable() or re.search(r'^~|["\\]', given):
+        raise must_be("options.state_dir", 'a path on the hosts, without ~, " or \\', given)
+    return posixpath.normpath(posixpath.join(ETC, given))
 
 
 def template(name: str) -> str:

@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from multipaxos.chain.succession import origin_of
 from multipaxos.cli.connections import client_config
 from multipaxos.cli.deployment import kubernetes, plan
 from multipaxos.cli.deployment.config import Servers
@@ -27,6 +28,7 @@ from multipaxos.cli.deployment.proxies import (
     ProxyHost,
 )
 from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.old_servers import is_open
 from multipaxos.cli.parameters import (
     CONFIG_VARIABLE,
     FilePath,
@@ -36,11 +38,13 @@ from multipaxos.cli.parameters import (
     option,
     refuse_options,
 )
-from multipaxos.cli.statuses import answered, ask_all
+from multipaxos.cli.statuses import Found, ask_all
 from multipaxos.cli.targets import Targets
+from multipaxos.client import OtherServerError
 from multipaxos.configuration.address import PORT_MAX, Address, ConfigError, parse_address
 from multipaxos.configuration.advice import quoted
 from multipaxos.configuration.config import ServerConfig, tables_of
+from multipaxos.configuration.former_servers import UNKNOWN
 from multipaxos.configuration.limits import is_cluster_name, is_uid
 from multipaxos.trace.words.values import phrase
 
@@ -49,8 +53,8 @@ REDIS_PORT = 6379
 ASKING_SECONDS = 2.0
 STILL_SERVING = (
     "Warning: this folder no longer lists {who}, but the cluster still serves there. A restore "
-    "from this folder stops those servers, unless it has --copy. To retire a member, run "
-    "'multipaxos members remove'."
+    "from this folder needs --copy for a drill, or --force to stop those servers. To retire a "
+    "member, run 'multipaxos members remove'."
 )
 ONLY_NEW_SERVERS = (
     "All servers are new, so they begin empty. Install them, and then give one a backup with "
@@ -117,7 +121,7 @@ def setup(
     serving = _serving_among(remove, set_up)
     retired = [_how_to_retire(uid, set_up.proxies[uid]) for uid in remove if uid in set_up.proxies]
     for uid in remove:
-        set_up.remove(uid)
+        set_up.remove(uid, serves=serving.get(uid, ""))
     for role in filter(options.get, ROLES):
         set_up.list_proxies(_with_proxies(set_up.proxies, _hosts_in(options[role]), role))
     if wheel is not None:
@@ -131,7 +135,7 @@ def setup(
     for advice in retired:
         click.echo(advice)
     if serving:
-        click.echo(STILL_SERVING.format(who=phrase(serving)), err=True)
+        click.echo(STILL_SERVING.format(who=phrase([*serving])), err=True)
     _warn_of_risks(set_up)
 
 
@@ -172,14 +176,22 @@ def _begin(folder: Path, hosts: Mapping[str, list[str]], options: Mapping[str, A
     return SetUp(folder, text + tables_of(servers), files | plan.new_files(cluster, servers))
 
 
-def _serving_among(uids: Sequence[str], set_up: SetUp) -> list[str]:
-    """Return those servers among *uids* that say that they serve."""
-    if listed := [uid for uid in uids if uid in set_up.config.servers]:
+def _serving_among(uids: Sequence[str], set_up: SetUp) -> dict[str, str]:
+    """Return those servers among *uids* that serve, each with the origin of its chain."""
+    servers = {uid: server for uid, server in set_up.config.servers.items() if uid in uids}
+    found: Found = {}
+    if servers:
         with suppress(ConfigError):  # Without the password, no server can be asked.
             config = client_config(set_up.folder / plan.CONFIG)
-            found = answered(ask_all(Targets.of(config, ASKING_SECONDS, ",".join(listed))))
-            return [uid for uid, status in found.items() if status["phase"] == "serving"]
-    return []
+            found = ask_all(Targets.of(config, ASKING_SECONDS, ",".join(servers)))
+    serving = {}
+    for uid, server in servers.items():
+        if isinstance(status := found.get(uid), dict):
+            if status["phase"] == "serving":
+                serving[uid] = origin_of(status["chain"])
+        elif not isinstance(status, OtherServerError) and is_open(server.client.endpoint):
+            serving[uid] = UNKNOWN  # It refuses the login, or is too busy to answer.
+    return serving
 
 
 def _take_wheel(set_up: SetUp, wheel: Path) -> None:

@@ -82,7 +82,7 @@ class Announcer:
         if not predecessor_of(self._replica.founding) or self._config.path is None:
             return
         try:
-            book.keep_former(read_former_servers(self._config.path))
+            book.keep_former(tuple(read_former_servers(self._config.path)))
         except ConfigError as error:
             if str(error) != self._trouble:
                 self._trouble = str(error)

@@ -4,6 +4,7 @@
 #
 #   --check         change nothing; exit with code 4 if the host has files from a newer folder
 #   --serves        with --check: exit with code 5 unless the program serves
+#   --has-data      with --check: exit with code 6 unless the server has data or a backup, and 7 if it has lost its state
 #   --origin=NAME   the cluster whose data the folder's servers have, or "unknown" or "several"
 #   --keep-running  exit with code 3 rather than restart a server or proxy that runs
 #   --may-go-back   install an earlier release, which is known to be able to read the state
@@ -44,6 +45,23 @@ did() { say "$*"; log info "$*"; changed=yes; }
 is_given() { case $options in *" $1 "*) ;; *) return 1 ;; esac; }
 differs() { ! cmp -s "$1" "$2/$1"; }
 shown() { systemctl show --value --property "$1" $service; }
+
+# Print the Python expression $2, where "file" is the content of the TOML or JSON file $1. Print nothing if that fails.
+read_from() {
+    for python in python3 $venv/bin/python; do
+        $python -I -c '
+import json, os, sys, tomllib
+path, expression = sys.argv[1:]
+content = open(path, "rb").read()
+text = content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
+file = tomllib.loads(text) if path.endswith(".toml") else json.loads(text)
+print(eval(expression))' "$@" 2>/dev/null && break
+    done || :
+}
+
+servers_in() { read_from "$1" '"\n".join(server["client"] for server in file["servers"].values())'; }
+origin_in() { read_from "$1" 'file["chain_id"].partition(".")[0]'; }
+state_dir_in() { read_from "$1" "os.path.join('$etc', file['options']['state_dir'])"; }
 
 # Add the text $2 to the server's log, at the level $1.
 log() {
@@ -154,9 +172,6 @@ refuse_old_folder() {
     exit 4
 }
 
-servers_in() { sed -n "s/^[[:space:]]*client[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p" "$1"; }
-
-origin_in() { sed -n 's/.*"chain_id": *"\([^".]*\).*/\1/p' "$1" 2>/dev/null || :; }
 origin=$(echo "$options" | sed -n 's/.* --origin=\([^ ]*\).*/\1/p')
 
 # A drill's copy of the set-up lists the real proxies and keepers, so an address proves nothing. A cluster keeps its
@@ -237,12 +252,32 @@ except ConfigError as error:
     sys.exit(str(error))' || fail "${wheel:-the installed release} refuses the users or the configuration, so nothing was changed."
 }
 
-state_dir_in() { sed -n "s/^[^#]*state_dir[[:space:]]*=[[:space:]]*[\"']\([^\"']*\).*/\1/p" "$1"; }
-
-has_state() {
-    [ -e $etc/cluster.toml ] || return 1
-    for end in state sqlite3 json; do [ ! -e "$(state_dir_in $etc/cluster.toml)/$server.$end" ] || return 0; done
+# Succeed if the server's state directory has a file of its name with one of these endings.
+has_file() {
+    folder=$(state_dir_in $etc/cluster.toml)
+    for end; do [ ! -e "$folder/$server.$end" ] || return 0; done
     return 1
+}
+
+has_state() { has_file state sqlite3 json; }
+
+# A server that waits to form a cluster has a state too, but no data.
+has_data() { has_state && ! shown StatusText | grep -q "no memory"; }
+
+check_data() {
+    if has_data || has_file backup copy; then exit 0; fi
+    for link in "$units"/*.wants/$service; do [ ! -L "$link" ] || [ -e $failed_start ] || has_state || exit 7; done
+    exit 6
+}
+
+# "multipaxos restore" refuses to replace servers that were last seen serving, but only those that this host knew of.
+refuse_unchecked_restore() {
+    [ $role = server ] && has_file backup && ! has_data && ! is_given --force || return 0
+    for peer in $(grep -s '# last seen serving' cluster.former | cut -d' ' -f1); do
+        grep -qsF "$peer  # last seen serving" $etc/cluster.former ||
+            fail "its backup would stop the cluster that was last seen serving at $peer, so nothing was changed." \
+                "For a drill, restore with --copy. To replace that cluster, use --force."
+    done
 }
 
 # Only the servers know whether the chain has switched to a version that an earlier release lacks.
@@ -259,9 +294,20 @@ refuse_going_back() {
 refuse_leaving_state() {
     [ -e $etc/cluster.toml ] || return 0
     old=$(state_dir_in $etc/cluster.toml)
-    if [ ! "$old" -ef "$(state_dir_in cluster.toml)" ] && ls "$old/$server".* >/dev/null 2>&1; then
+    if [ -n "$old" ] && [ ! "$old" -ef "$(state_dir_in cluster.toml)" ] && ls "$old/$server".* >/dev/null 2>&1; then
         fail "its state is in $old, not in the new state_dir. Stop the server and move its files first."
     fi
+}
+
+# systemd makes only the default directory. One that has other people's files is not ours to take.
+prepare_state_dir() {
+    folder=$(state_dir_in cluster.toml)
+    [ -n "$folder" ] && [ "$(stat -L -c %U "$folder" 2>/dev/null)" != multipaxos ] || return 0
+    [ ! -e "$folder" ] || [ -z "$(find -H "$folder" -mindepth 1 -maxdepth 1 ! -name "$server.*" ! -name lost+found)" ] ||
+        fail "its state_dir $folder has other files, and does not belong to the user multipaxos. Name an empty directory."
+    mkdir -p "$folder"
+    chmod 700 "$folder"
+    find -H "$folder" -maxdepth 1 ! -name lost+found -exec chown multipaxos: {} +
 }
 
 needs_restart() {
@@ -287,7 +333,7 @@ replace_server() {
 
 # Release 0.5.0 left these behind.
 delete_old_secrets() {
-    if [ -e $etc/admin.password ] && ! grep -q '^[^#]*admin\.password' $etc/cluster.toml; then
+    if [ -e $etc/admin.password ] && [ "$(read_from $etc/cluster.toml '"admin.password" in repr(file)')" = False ]; then
         rm $etc/admin.password
         did "deleted $etc/admin.password: commands on this host now need --user and --password-file"
     fi
@@ -342,6 +388,7 @@ watch_proxy() {
 trap 'delete_copy "$PWD" || :' EXIT
 trap 'exit 1' HUP INT PIPE TERM
 if is_given --serves; then case "$(shown SubState) $(shown StatusText)" in "running Serving"*) exit ;; *) exit 5 ;; esac; fi
+if is_given --has-data; then check_data; fi
 if is_given --check; then refuse_old_folder; exit; fi
 refuse_wrong_host
 exec 9<$units
@@ -351,6 +398,7 @@ refuse_other_cluster
 refuse_going_back
 [ ! -x $venv/bin/multipaxos ] || refuse_unreadable_files
 refuse_leaving_state
+refuse_unchecked_restore
 before=$(shown SubState)
 if [ -z "$wheel" ] && [ ! -x $venv/bin/multipaxos ]; then
     for wheel in multipaxos-*.whl; do
@@ -369,6 +417,7 @@ if needs_restart; then
     if [ "$before" = running ] && is_given --keep-running; then exit 3; fi
     ! needs_program || prepare_program
     refuse_bad_settings
+    prepare_state_dir
     replace_server
 fi
 ! has_halted || fail "the server has halted. Fix the cause in its log, and run: systemctl start $service"

@@ -1,0 +1,44 @@
+"""The runbook's blocks, pasted into a shell whose programs only note that they were called."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tests.docs.documents import Block, blocks_in
+
+PROGRAM = """#!/bin/sh
+echo call >>calls
+[ "$(wc -l <calls)" -ne "$FAILING" ]
+"""
+BLOCKS = [
+    *blocks_in("docs/disasters.md"),
+    *(each for each in blocks_in("docs/running.md") if "members" in each.text),
+    *(each for each in blocks_in("docs/kubernetes.md") if "restore" in each.text),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.platform == "win32", reason="the runbook is for a POSIX shell")
+@pytest.mark.parametrize("block", [pytest.param(block, id=block.place) for block in BLOCKS])
+def test_a_block_stops_at_its_first_failure(block: Block, tmp_path: Path) -> None:
+    """Otherwise a mistyped backup would be followed by the start of an empty cluster."""
+    for name in ("multipaxos", "ssh", "kubectl", "cp", "rm", "sleep"):
+        (tmp_path / name).write_text(PROGRAM)
+        (tmp_path / name).chmod(0o755)
+    for name in ("monday.backup", "reader.toml"):
+        (tmp_path / name).touch()
+    pasted = "\n".join(line.removeprefix("$ ") for line in block.text.splitlines())
+
+    def calls_if(failing: int) -> int:
+        (tmp_path / "calls").write_text("")
+        path = f"{tmp_path}:{os.defpath}"
+        variables = {"PATH": path, "HOME": str(tmp_path), "FAILING": str(failing)}
+        subprocess.run(["/bin/sh", "-c", pasted], cwd=tmp_path, env=variables, check=False)
+        return (tmp_path / "calls").read_text().count("call")
+
+    numbers = range(1, calls_if(0) + 1)
+
+    assert numbers
+    assert [calls_if(number) for number in numbers] == [*numbers]
