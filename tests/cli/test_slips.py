@@ -193,6 +193,9 @@ def test_a_host_tells_whether_it_has_data(host: Path) -> None:  # noqa: F811
     assert code() == EXIT_LOST_DATA
     (host / "var/A.backup").touch()
     assert code() == 0
+    (host / "var").rename(host / "moved")
+    edit("main/cluster.toml", f"{host}/var", f"{host}/moved")
+    assert code() == 0
 
 
 # ---------------------------------------------------------------------------- an interrupted change

@@ -128,6 +128,28 @@ def test_planned_stop_answers_every_write_that_it_has_applied(start: Start) -> N
     assert first.said("has stopped")
 
 
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_planned_stop_answers_a_long_script(
+    start: Start, tmp_path: Path, is_forwarded: bool
+) -> None:
+    """Valkey's silence does not mean that it has answered everything."""
+    primary = start(*config(tmp_path, "lua-time-limit 10"))
+    keeper = start("--forward-only") if is_forwarded else primary
+    script = b'EVAL \'for _ = 1, 1e8 do end return redis.call("INCR", "done")\' 0\r\n'
+
+    def has_begun() -> bool:
+        with socket.create_connection(("127.0.0.1", primary.port)) as other:
+            other.sendall(b"EXISTS done\r\n")
+            return other.recv(100) != b":0\r\n"
+
+    with socket.create_connection(("127.0.0.1", keeper.port)) as client:
+        client.sendall(script)
+        keeper.wait(has_begun)
+        assert keeper.end(signal.SIGTERM) == 0
+
+        assert client.recv(100) == b":1\r\n"
+
+
 def test_keeper_replaces_a_valkey_that_dies(start: Start) -> None:
     """A lone keeper loads the data into a new Valkey, and says why."""
     keeper = start()

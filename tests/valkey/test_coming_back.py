@@ -8,6 +8,7 @@ from tests.valkey.world import KEYS, Host, Route, World, size_of
 
 from multipaxos.valkey.records import EMPTY_RDB, SILENCE_SECONDS
 from multipaxos.valkey.replication import RdbFile
+from multipaxos.valkey.rescue import advice_in, is_other_file
 from multipaxos.valkey.snapshots import REPLAY_SECONDS_MIN
 from multipaxos.valkey.stored_log import StoredLog
 from multipaxos.valkey.term import LEASE_SECONDS, Term
@@ -147,6 +148,114 @@ def test_keepers_save_their_data_if_all_keys_are_gone(world: World, tmp_path: Pa
     world.run(5)
     assert [host.valkey.keys for host in world.hosts] == [keys] * 3
     assert KEYS.erased not in world.keys
+
+
+def named_file(host: Host) -> str:
+    """Return the data in the file that *host* says to import."""
+    return Path(host.keeper.why_not_ready().split()[-1]).read_text()
+
+
+@pytest.mark.parametrize("later", [{"b": 2}, {}])
+def test_file_of_a_deposed_primary_is_not_named(world: World, later: dict[str, int]) -> None:
+    """Its Valkey has the highest offset, by writes that were never acknowledged."""
+    deposed, heir = world.start(), world.start()
+    world.write(deposed, a=1)
+    deposed.route.is_cut = True
+    deposed.ask(unanswered="x" * 100)
+    world.run_until(lambda: heir.is_primary)
+    keys = world.write(heir, **later)
+
+    world.keys = {}
+    world.run(5)
+    deposed.route.is_cut = False
+    world.run(30)
+
+    assert said(deposed, "has saved its data")
+    for host in (deposed, heir):
+        assert named_file(host).split() == [f"{key}={value}" for key, value in keys.items()]
+
+
+@pytest.mark.parametrize("chain", ["first", "begun again"])
+def test_restarted_keeper_knows_that_it_has_the_last_copy(
+    world: World, tmp_path: Path, chain: str
+) -> None:
+    """The note in the cluster is gone too. Only the deletion of its file lets it begin empty."""
+    world.write(primary := world.start(), a=1)
+    world.keys = {}
+    world.run(5)
+    world.kill(primary)
+    world.keys, world.chain = {}, chain
+
+    host = added(world)
+    world.run(10)
+
+    assert (named_file(host), KEYS.head in world.keys) == ("a=1\n", False)
+    assert b"--import" in world.keys[KEYS.erased]
+    world.kill(host)
+    next(tmp_path.rglob("*.rdb")).unlink()
+    world.keys = {}
+    assert world.load_anew() == {}
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_keeper_that_stops_without_an_answer_saves_its_data(
+    world: World, tmp_path: Path, is_deleted: bool
+) -> None:
+    """Silence does not prove that the keys are there. If they are, the file is deleted later."""
+    keys = world.write(primary := world.start(), a=1)
+    primary.route.is_cut = True
+    world.keys = {} if is_deleted else world.keys
+
+    world.loop.run_until_complete(primary.keeper.stop())
+    world.kill(primary)
+    assert len([*tmp_path.rglob("*.rdb")]) == 1
+    host = added(world)
+    world.run(10)
+
+    if is_deleted:
+        assert named_file(host) == "a=1\n"
+    else:
+        assert (world.write(host), [*tmp_path.glob("*/*")]) == (keys, [])
+
+
+def test_standby_that_stops_saves_its_data_only_if_a_key_is_gone(
+    world: World, tmp_path: Path
+) -> None:
+    """The head is still there."""
+    primary, first, second = (world.start() for _ in range(3))
+    world.write(primary, a=1)
+    world.run(1)
+
+    world.loop.run_until_complete(first.keeper.stop())
+    assert not [*tmp_path.rglob("*.rdb")]
+    world.kill(primary)
+    del world.keys[KEYS.part(0)]
+    world.loop.run_until_complete(second.keeper.stop())
+
+    assert [path.read_text() for path in tmp_path.rglob("*.rdb")] == ["a=1\n"]
+
+
+def test_note_and_files_of_release_0_9_0_are_understood() -> None:
+    """Its note has only an offset."""
+    note = b"00000000000000000042 to store the data again, run on a: keeper --import x"
+
+    assert advice_in(note) == "to store the data again, run on a: keeper --import x"
+    assert not is_other_file("default-20261231T120000Z-42.rdb", note)
+    assert is_other_file("default-20261231T120000Z-41.rdb", note)
+
+
+def test_planned_stop_waits_for_a_long_command(world: World) -> None:
+    """Valkey is silent meanwhile."""
+    primary, _ = world.start(), world.start()
+    primary.valkey.is_busy = True
+
+    stopping = world.loop.create_task(primary.keeper.stop())
+    world.run(10)
+    primary.valkey.is_busy = False
+    replies = primary.ask(a=1)
+    world.run_until(stopping.done)
+
+    assert replies == [{"a": "1"}]
 
 
 def test_keys_without_a_head_are_not_overwritten(world: World) -> None:

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 from tests.servers.clients import request
 
 from multipaxos.valkey.requests import LOOKAHEAD_BYTES, RequestFilter
+from multipaxos.valkey.results import SCRIPTS
 
 REPLICAOF = request("replicaof", "no", "one")
 REFUSED = request("REPLICAOF is refused: multipaxos does the replication", "no", "one")
@@ -90,3 +91,58 @@ def test_greetings_end_with_the_first_other_command() -> None:
     assert requests.has_only_greeted
     requests.filter(request("GET", "a") + request("HELLO", 3))
     assert not requests.has_only_greeted
+
+
+# ------------------------------------------------------------------- writes that need their results
+
+EVERYTHING = dict.fromkeys(SCRIPTS, True)
+
+
+def filtered(sent: bytes, **rights: dict[bytes, bool]) -> bytes:
+    """Return what Valkey gets of the bytes *sent*, one by one, if its users have these *rights*."""
+    requests = RequestFilter()
+    requests.rights = {user.encode(): each for user, each in rights.items()}
+    return b"".join(requests.filter(bytes([byte])) for byte in sent)
+
+
+@pytest.mark.parametrize(
+    "line, needs_script",
+    [
+        ("sort s by w* alpha store d", True),
+        ("SORT s STORE d GET h*->f", True),
+        ("SORT s BY w* ALPHA", False),
+        ("SORT s BY w* STORE alpha", False),
+        ("SORT s BY nosort ALPHA STORE d", False),
+        ("SORT store BY w* ALPHA GET store", False),
+        ("COPY a b", True),
+        ("HDEL h a b", True),
+        ("HDEL h a", False),
+        ("hpersist h FIELDS 2 a b", True),
+        ("HEXPIRE h 9 FIELDS 2 a b", True),
+        ("HEXPIRE h 9 FIELDS 1 a", False),
+    ],
+)
+def test_only_a_write_that_a_replay_may_change_runs_in_a_script(
+    line: str, needs_script: bool
+) -> None:
+    """Its arguments stay as they are, also in an inline command."""
+    name, *words = line.split()
+    script = SCRIPTS[name.upper().encode()]
+    sent = request(name, *words) + f" {line}\r\n".encode()
+    inline = b'EVAL "%b" 1 %b\r\n' % (script, " ".join(words).encode())
+
+    passed = filtered(sent, default=EVERYTHING)
+
+    assert passed == (request("EVAL", script, 1, *words) + inline if needs_script else sent)
+
+
+@pytest.mark.parametrize("login", ["AUTH ann pw", "HELLO 3 auth ann pw SETNAME x"])
+def test_user_without_scripts_loses_only_the_sort_with_ties(login: str) -> None:
+    """The error names the ways out. Another user on the same connection is not affected."""
+    rights = {"default": EVERYTHING, "ann": dict.fromkeys(SCRIPTS, False)}
+    begun, ties = request(*login.split()), b"SORT s BY w* ALPHA STORE d\r\n"
+    others = begun + request("HDEL", "h", "a", "b") + request("SORT", "s", "BY", "*", "STORE", "d")
+
+    assert filtered(others, **rights) == others
+    assert b"Sort by numbers, or allow this user EVAL" in filtered(begun + ties, **rights)
+    assert SCRIPTS[b"SORT"] in filtered(begun + request("RESET") + ties, **rights)

@@ -1,6 +1,7 @@
 """How the user's valkey.conf is read."""
 
 import ssl
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -112,3 +113,27 @@ def test_other_restrictions_are_obeyed_or_warned_of(tmp_path: Path) -> None:
     assert context.minimum_version == ssl.TLSVersion.TLSv1_3
     assert check_access(settings, Address(host="127.0.0.1", port=1), uses_tls=True) is None
     assert "--listen" in check_access(settings, Address(host="10.0.0.1", port=1), uses_tls=True)
+
+
+@pytest.mark.parametrize("narrow", ["bind 127.0.0.1", "port 0"])
+@pytest.mark.parametrize(
+    "users, is_refused",
+    [
+        ("user default off\nuser worker on nopass", True),
+        ("requirepass a\nuser worker >a ON NOPASS", True),
+        ("protected-mode no\nrequirepass a\nuser default on nopass", True),
+        ("requirepass a\nuser worker on nopass >a", False),
+        ("requirepass a\nuser worker on nopass off", False),
+        ("requirepass a\nuser worker on nopass reset on", False),
+    ],
+)
+def test_any_user_without_a_password_counts(
+    tmp_path: Path, narrow: str, users: str, is_refused: bool
+) -> None:
+    """Protected mode looks only at the default user. Of a user's rules, the last one wins."""
+    settings, listen = settings_of(tmp_path, f"{narrow}\n{users}"), Address(host="0.0.0.0", port=1)  # noqa: S104
+
+    with (
+        pytest.raises(ConfigError, match="no password as the user") if is_refused else nullcontext()
+    ):
+        check_access(settings, listen, uses_tls=False)

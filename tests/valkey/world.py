@@ -133,7 +133,7 @@ class ModelValkey:
             "maxmemory-clients": "5%",
             "min-replicas-to-write": "0",
         }
-        self.is_open_to_all = True
+        self.is_open_to_all, self.rights = True, dict[bytes, Any]()
         self._offset, self._rest = -1, b""
         self._stream = asyncio.StreamReader()
 
@@ -205,6 +205,9 @@ class ModelValkey:
     async def ping_outside_replicas(self) -> None:
         pass
 
+    async def read_rights(self) -> None:
+        pass
+
     async def is_protected(self) -> bool:
         return not self.is_open_to_all
 
@@ -234,7 +237,7 @@ class Host:
     def __init__(self, world: "World") -> None:
         self.route, self.said = Route(world), list[str]()
         self._own = Primary(host="host", port=next(world.ports))
-        self.port = Port(self._own, trust=Any, on_accept=bool, timeout_seconds=TIMEOUT_SECONDS)
+        self.port = Port(self._own, trust=Any, watch=bool, timeout_seconds=TIMEOUT_SECONDS)
         stored = StoredLog(self.route.connect, "test", self)
         self.keeper = Keeper(stored, self.port, self, command="keeper", uses_lease=world.uses_lease)
         self.task = world.loop.create_task(self._run())

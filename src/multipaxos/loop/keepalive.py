@@ -90,7 +90,7 @@ class Keepalive:
         self._poll_timer.cancel()
 
     def add(self, handle: socket.socket) -> None:
-        """Watch the accepted socket *handle*."""
+        """Watch the connected socket *handle*."""
         with suppress(OSError):  # The client may be gone already.
             handle.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             for option, value in _OPTIONS:

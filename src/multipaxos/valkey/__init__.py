@@ -11,10 +11,11 @@ Reading order:
 1. What is stored: ``records`` has the format, ``stored_log`` reads it, and ``term`` writes it.
 2. The decisions: ``primary``, which begins with the safety argument, ``standby`` and ``snapshots``.
 3. What others may do to the cluster: ``room`` for a full one, ``witness`` for a restored one, and
-   ``rescue`` for deleted keys.
+   ``rescue`` and ``saved_files`` for deleted keys.
 4. Valkey: ``config_file``, ``settings`` and ``access`` configure it, ``child`` runs it, ``control``
    calls it, and ``replication`` speaks its protocol.
-5. Clients: ``port`` connects them to the primary, and ``requests`` refuses a few commands.
+5. Clients: ``port`` connects them to the primary, ``requests`` refuses a few commands, and
+   ``results`` makes a few others safe to replay.
 6. The program: ``keeper`` changes between the roles, and ``process`` has the signals and the log.
 7. Without a keeper: ``transfer`` imports, exports and repairs, with the help of ``replay``.
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 
 from multipaxos.configuration.address import Address
+from multipaxos.trace import printable
 from multipaxos.valkey.config_file import Directive
 from multipaxos.valkey.settings import Settings
 
@@ -21,17 +22,22 @@ def check_access(settings: Settings, listen: Address, *, uses_tls: bool) -> str 
     """Raise ConfigError if the keeper would admit clients that Valkey would not; or warn."""
     _check_tls(settings, uses_tls=uses_tls)
     bind, port = settings.last("bind"), settings.last("port")
-    is_open = not _needs_login(settings)
+    open_users = _without_password(settings)
+    is_open = any(open_users.values())
     if port and port.value == "0" and not _tls_port(settings):
         narrower = port
     elif bind and not _is_within(listen.host, bind):
-        narrower, is_open = bind, is_open and _value(settings, "protected-mode") == "no"
+        is_protected = "default" in open_users and _value(settings, "protected-mode") != "no"
+        narrower, is_open = bind, is_open and not is_protected
     else:
         return None
     said = f"'{narrower.text()}' keeps out clients that can reach the keeper at {listen}"
     if is_open:
+        user = printable(next(name for name, is_on in open_users.items() if is_on))
+        remedy = "Set requirepass" if user == "default" else "Give that user one"
         raise narrower.refused(
-            f"{said}, and they would need no password. Set requirepass, or remove the line"
+            f"{said}, and they would need no password as the user {user}. {remedy}, or remove "
+            "the line"
         )
     return f"{narrower.place}: {said}. Choose the address with --listen"
 
@@ -77,11 +83,25 @@ def _value(settings: Settings, name: str) -> str:
     return found.value.lower() if (found := settings.last(name)) else ""
 
 
-def _needs_login(settings: Settings) -> bool:
+def _without_password(settings: Settings) -> dict[str, bool]:
+    """Return the users that have ``nopass``, each with whether it is switched on."""
+    rules_of: dict[str, tuple[str, ...]] = {
+        "default": ("on", ">" if _value(settings, "requirepass") else "nopass")
+    }
     for directive in settings.given:
-        if directive.name == "user" and directive.value == "default":
-            return not {"on", "nopass"} <= {rule.lower() for rule in directive.arguments}
-    return bool(_value(settings, "requirepass"))
+        if directive.name == "user" and directive.arguments:
+            rules_of[directive.arguments[0]] = directive.arguments[1:]
+    users = {}
+    for name, rules in rules_of.items():
+        is_on = has_nopass = False
+        for rule in map(str.lower, rules):  # The last rule wins.
+            if rule in ("on", "off", "reset"):
+                is_on = rule == "on"
+            if rule in ("nopass", "resetpass", "reset") or rule.startswith((">", "#")):
+                has_nopass = rule == "nopass"
+        if has_nopass:
+            users[name] = is_on
+    return users
 
 
 def _is_within(host: str, bind: Directive) -> bool:

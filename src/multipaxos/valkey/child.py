@@ -192,21 +192,21 @@ async def _watch_end(process: asyncio.subprocess.Process) -> NoReturn:
 
 
 async def _watch_silence(valkey: Valkey, pid: int) -> NoReturn:
-    """Raise ValkeyError if *valkey* hangs. A replica answers nothing while it replays writes."""
+    """Raise ValkeyError if *valkey* hangs. A long command or replay is silent too, but computes."""
     hung_seconds, ticks = 0, None
     while hung_seconds < SILENCE_SECONDS_MAX:
         valkey.silent_seconds += 1
         await asyncio.sleep(1)
         before, ticks = ticks, _processor_ticks(pid)
-        is_replaying = not valkey.is_primary and (ticks is None or ticks != before)
-        hung_seconds = hung_seconds + 1 if valkey.silent_seconds and not is_replaying else 0
+        is_working = not valkey.is_primary if ticks is None else ticks != before
+        hung_seconds = hung_seconds + 1 if valkey.silent_seconds and not is_working else 0
     raise ValkeyError(f"Valkey has not answered for {SILENCE_SECONDS_MAX} s")
 
 
 def _processor_ticks(pid: int) -> int | None:
-    """Return the processor time that a process has used; None unless this is Linux."""
+    """Return the processor time of a process's main thread; None unless this is Linux."""
     with suppress(OSError):
-        after_name = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2]
+        after_name = Path(f"/proc/{pid}/task/{pid}/stat").read_bytes().rpartition(b")")[2]
         return sum(map(int, after_name.split()[11:13]))
     return None
 

@@ -15,10 +15,11 @@ from typing_extensions import override
 from multipaxos.client.wire import pack
 from multipaxos.valkey.errors import ValkeyError
 from multipaxos.valkey.replication import Dump, Feed, Link, RdbFile, Stream, connect_to, link_errors
+from multipaxos.valkey.results import FIELDS_EXPIRE, REMEDIES, SORT, Rights
 from multipaxos.valkey.settings import NO_PINGS, PING_PERIOD, USER
 
 SILENCE_SECONDS_MAX = 30
-"""A Valkey that answers nothing for this long counts as hung. A long script answers BUSY."""
+"""A Valkey that neither answers nor computes for this long counts as hung."""
 RETRY_SECONDS = 0.02
 NOTIFICATIONS = "notify-keyspace-events"
 NOT_REPLAYED = ("read", "admin", "connection", "pubsub", "scripting", "transaction")
@@ -72,6 +73,9 @@ class Valkey:
         self.socket, self.check = socket, check
         self.silent_seconds = 0
         """For how long it has not answered. Whoever watches its process counts this up."""
+        self.rights: dict[bytes, Rights] = {}
+        """What each user may do with the commands in ``results``, as of :meth:`read_rights`."""
+        self._rights_of_rules: dict[str, Rights] = {}
         self._info_command = info_command
         self._not_replayed = {"info"}
         self.password = secrets.token_hex(16)
@@ -202,6 +206,34 @@ class Valkey:
         _, flags, *_ = await self._call("ACL", "GETUSER", "default")
         mode = await self.settings("protected-mode")
         return "nopass" in flags and mode["protected-mode"] == "yes"
+
+    async def read_rights(self) -> None:
+        """Bring :attr:`rights` up to date. Valkey is asked only about users that have changed."""
+        known, lines = self._rights_of_rules, await self._call("ACL", "LIST")
+        self._rights_of_rules = {
+            line: known[line] if line in known else await self._rights_in(line) for line in lines
+        }
+        self.rights = {
+            line.split(" ")[1].encode(): rights for line, rights in self._rights_of_rules.items()
+        }
+
+    async def _rights_in(self, line: str) -> Rights:
+        async def may_run(user: str, *words: str) -> bool:
+            with suppress(ValkeyError):  # It has no such command.
+                return "to run" not in await self._call("ACL", "DRYRUN", user, *words)
+            return False
+
+        _, user, *rules = line.split(" ")
+        # A script needs the rights to read and to write its key, and must get both from one rule.
+        is_plain = not any(rule.startswith(("%", "(")) for rule in rules)
+        do_fields_expire = await may_run(USER, FIELDS_EXPIRE, *"00000")
+        rights = {}
+        for name, remedy in REMEDIES.items():
+            if (name == SORT or do_fields_expire) and await may_run(user, name.decode(), *"000000"):
+                rights[name] = is_plain and all(
+                    [await may_run(user, *sample.split()) for sample in remedy.needs]
+                )
+        return rights
 
     async def changed_notifications(self) -> str | None:
         """Return which keyspace events it publishes, if a client has changed that."""

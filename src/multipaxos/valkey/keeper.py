@@ -12,7 +12,7 @@ from multipaxos.valkey.control import Valkey
 from multipaxos.valkey.errors import DamagedError, FullError, KeeperError, ValkeyError
 from multipaxos.valkey.port import Port
 from multipaxos.valkey.primary import Gate
-from multipaxos.valkey.records import Report
+from multipaxos.valkey.records import Head, Report
 from multipaxos.valkey.rescue import Rescue
 from multipaxos.valkey.room import Room
 from multipaxos.valkey.snapshots import Snapshots
@@ -23,8 +23,8 @@ from multipaxos.valkey.term import Term
 from multipaxos.valkey.witness import POLL_SECONDS, Witness
 
 RESIGN_SECONDS = 2.0
-DRAIN_SECONDS = 5.0
-"""How long a primary that stops waits for the replies that are under way."""
+DRAIN_SECONDS = 20.0
+"""How long a keeper that stops waits for the replies that are under way."""
 HANDOVER_SECONDS = 0.5
 """How long it then waits for a standby to take over."""
 LAST_SNAPSHOT_SECONDS = 20.0
@@ -49,6 +49,8 @@ class Keeper:
         self._log, self._command, self._uses_lease = log, command, uses_lease
         self._witness = Witness(stored)
         self.rescue = Rescue(stored, self._witness, log, command)
+        self._term: Term | None = None
+        """The term that its present Valkey has begun, even if that has ended."""
         self._snapshots: Snapshots | None = None
         """None unless this keeper is the primary."""
         self._failed_snapshot: int | None = None
@@ -73,6 +75,13 @@ class Keeper:
         if self.standby is None or self.standby.applied_offset < 0 or self.port.head is None:
             return None
         return max(0, self.port.head.offset - self.standby.applied_offset)
+
+    @property
+    def _last_head(self) -> Head | None:
+        """The last head that its Valkey has followed or written; None unless it has data."""
+        if self.standby is None or self.standby.applied_offset < 0:
+            return None
+        return self._term.head if self._term else self.standby.head
 
     def why_not_ready(self) -> str | None:
         """Return None if clients are served, and this keeper could take over if it has a Valkey."""
@@ -102,14 +111,15 @@ class Keeper:
         await until_one_ends(self._restart(run_valkey), self._report())
 
     async def stop(self) -> None:
-        """Hand over. If the keys were deleted, wait until this keeper has saved its copy."""
+        """Hand over. Unless the cluster surely has the data, wait until a copy is saved."""
         self._is_stopping = True
         await self._hand_over()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(HANDOVER_SECONDS):
-                await self._witness.look()
+        if self.standby is None or await self.rescue.is_stored():
+            return
         while self._witness.is_erased and self.standby is not None:
             await asyncio.sleep(POLL_SECONDS)
+        if self.standby is not None and (head := self._last_head):
+            await self.rescue.save_in_doubt(self.standby.valkey, head)
 
     async def live(self, valkey: Valkey) -> None:
         """Make a new *valkey* a standby, and then the primary, until a KeeperError ends that."""
@@ -117,22 +127,25 @@ class Keeper:
         self.counts["starts"] += 1
         await self.rescue.wait_for_data()
         self.standby = standby = Standby(self.stored, valkey, self._witness)
+        self._term = None
         try:
-            term = await until_one_ends(standby.follow(self.port.own), valkey.watch_feed())
+            following = standby.follow(self.port.own, on_ready=self.rescue.forget_files)
+            self._term = term = await until_one_ends(following, valkey.watch_feed())
             try:
                 await self._lead(term, valkey)
             finally:
                 self._snapshots = None
                 await self._resign(term)
         except KeeperError:
-            if standby.applied_offset >= 0:
-                await self.rescue.save_if_last_copy(valkey)
+            if head := self._last_head:
+                await self.rescue.save_if_last_copy(valkey, head)
             raise
 
     async def _lead(self, term: Term, valkey: Valkey) -> None:
         term.uses_lease = self._uses_lease
         room = Room(term, valkey, self._log)
         await room.prepare()
+        await valkey.read_rights()
         stream = await valkey.promote(term.head.offset, term.head.notifications)
         gate = Gate(term, valkey, stream, room)
         self._snapshots = Snapshots(term, valkey, room, self._log, self.counts)
@@ -147,9 +160,9 @@ class Keeper:
         """Answer the requests that were taken, and resign. If nobody follows, store a snapshot."""
         self.port.stop_reading()
         gate, snapshots = self.port.gate, self._snapshots
-        with suppress(TimeoutError):
+        with suppress(TimeoutError, KeeperError):
             async with asyncio.timeout(DRAIN_SECONDS):
-                await (gate.drain() if gate else asyncio.sleep(POLL_SECONDS))
+                await self.port.drain()
         if gate is None or snapshots is None or not await self._resign(gate.term):
             return
         # No standby may have tried this log. If one takes over after all, that ends keep().

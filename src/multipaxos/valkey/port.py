@@ -11,7 +11,7 @@ import re
 import ssl
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from ipaddress import IPv6Address, ip_address
 from math import inf
@@ -21,10 +21,11 @@ from typing_extensions import override
 
 from multipaxos.trace import printable
 from multipaxos.valkey.errors import HOW_TO_MAKE_ROOM
-from multipaxos.valkey.primary import Gate
+from multipaxos.valkey.primary import QUIET_SECONDS, Gate
 from multipaxos.valkey.records import Head, Primary
 from multipaxos.valkey.replication import connect_to
 from multipaxos.valkey.requests import RequestFilter
+from multipaxos.valkey.tasks import until_one_ends
 
 HELD_BYTES_MAX = 2**20
 """No more is read from Valkey for a client that has this much waiting at the gate."""
@@ -145,7 +146,7 @@ class Client(End):
             return
         self.requests.host = (transport.get_extra_info("peername") or ["127.0.0.1"])[0]
         self.port.clients.add(self)
-        self.port.on_accept(transport.get_extra_info("socket"))
+        self.port.watch(transport.get_extra_info("socket"))
         self._joining = asyncio.create_task(self.port.connect(self))
 
     @override
@@ -157,7 +158,7 @@ class Client(End):
         elif self.gate is None:
             self.other.write(data)
         else:
-            room = self.gate.room
+            room, self.requests.rights = self.gate.room, self.gate.valkey.rights
             self.other.write(
                 self.requests.filter(data, is_full=room.is_full, stops_scripts=room.stops_scripts)
             )
@@ -200,6 +201,28 @@ class ToPrimary(End):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._client.other in (self, None):
             self._client.transport.close()
+
+
+class Ping(End):
+    """Asks the primary's Valkey for any *answer*, which is empty if the connection ends first."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.answer: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+
+    @override
+    def connection_made(self, transport: Any) -> None:
+        super().connection_made(transport)
+        self.write(b"PING\r\n")
+
+    @override
+    def data_received(self, data: bytes) -> None:
+        if not self.answer.done():
+            self.answer.set_result(data)
+
+    @override
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.data_received(b"")
 
 
 class ToValkey(End):
@@ -252,16 +275,16 @@ class Port:
         own: Primary,
         *,
         trust: Callable[[], ssl.SSLContext],
-        on_accept: Callable[[Any], None],
+        watch: Callable[[Any], None],
         timeout_seconds: float,
     ) -> None:
         """
         Begin without a primary. *own* is how this keeper would appear in the head.
 
-        *trust* returns the context with which to reach a primary that uses TLS. *on_accept* gets
-        each client's socket.
+        *trust* returns the context with which to reach a primary that uses TLS. *watch* gets the
+        socket of each connection with another host, and must end it if that host forgets it.
         """
-        self.on_accept = on_accept
+        self.watch = watch
         self.clients: set[Client] = set()
         self.clients_max: float = inf
         """More clients would leave the keeper no open files for its own work."""
@@ -312,6 +335,13 @@ class Port:
         for client in self.clients:
             client.pause("stopping")
 
+    async def drain(self) -> None:
+        """Wait for the replies to the requests that were taken, except to those that block."""
+        if self.gate is not None:
+            await self.gate.drain()
+        elif self.head and self.head.primary:
+            await until_one_ends(self._until_none_joined(), self._drain_at(self.head.primary))
+
     async def close(self) -> None:
         """End all connections, and give their last replies a moment to leave."""
         for client in [*self.clients]:
@@ -345,6 +375,22 @@ class Port:
             said = f"no primary was reached in {self.timeout_seconds:g} s"
             said += f": {printable(self.trouble)}" if self.trouble else ""
             client.refuse(f"-CLUSTERDOWN not done: {said}\r\n".encode())
+
+    async def _until_none_joined(self) -> None:
+        while any(client.other for client in self.clients):
+            await asyncio.sleep(REDIAL_SECONDS)
+
+    async def _drain_at(self, primary: Primary) -> None:
+        """Ping *primary*. It releases output in order, so the replies come before its answer."""
+        answer = None
+        while answer is None or BUSY.fullmatch(answer):
+            await asyncio.sleep(QUIET_SECONDS)
+            ping = Ping()
+            if await self._try_to_dial(self._dial_keeper(ping, primary)) is None:
+                return  # There is no way for the replies either.
+            with closing(ping.transport):
+                answer = await ping.answer
+        await asyncio.sleep(QUIET_SECONDS)
 
     async def _try_to_connect(self, client: Client) -> bool:
         """Return whether *client* was joined or refused."""
@@ -386,6 +432,9 @@ class Port:
     async def _dial_keeper(self, end: End, primary: Primary) -> End:
         tls, loop = self._trust() if primary.uses_tls else None, asyncio.get_running_loop()
         await loop.create_connection(lambda: end, primary.host, primary.port, ssl=tls)
+        # During a cut, the primary may drop the connection. A client that only listens would never
+        # find that out, because we answer its own keepalive.
+        self.watch(end.transport.get_extra_info("socket"))
         return end
 
     def _close_joined(self) -> None:

@@ -14,6 +14,8 @@ Why that is safe:
    primary once the new one serves. The old primary's Valkey may have writes that never reached the
    log, so its keeper throws it away.
 
+A replay of the log must give the primary's data. ``results`` sees to the few writes that would not.
+
 The log counts only up to offsets that Valkey has reported, so it never ends within a transaction or
 a script. No step depends on a clock: timeouts only decide when a standby tries to take over.
 
@@ -45,7 +47,7 @@ PAUSED_BYTES_MAX = 256 * 2**20
 CROWD, GATHER_SECONDS = 8, 0.005
 """While this many clients are busy, an append waits up to this long for the rest of them."""
 QUIET_SECONDS = 0.05
-"""A primary that stops takes this long a silence to mean that Valkey has answered everything."""
+"""Valkey counts as idle if it has no output after this time, and answers the keeper within it."""
 
 Held: TypeAlias = list[tuple[Callable[[bytes], None], bytes]]
 """Bytes from Valkey in their order, each with the function that delivers them."""
@@ -70,6 +72,10 @@ class Gate:
         """Whether clients must wait before they send more."""
         return len(self.stream) > UNLOGGED_BYTES_MAX and self.room.pauses_at is None
 
+    @property
+    def _has_output(self) -> bool:
+        return bool(self._held) or not self._is_idle
+
     def hold(self, deliver: Callable[[bytes], None], output: bytes) -> None:
         """Call *deliver* with Valkey's *output* once that is safe, or never."""
         self._held.append((deliver, output))
@@ -86,11 +92,17 @@ class Gate:
         await until_one_ends(self._commit(), self._beat(timeout_seconds), self._share_settings())
 
     async def drain(self) -> None:
-        """Wait until Valkey has fallen silent, and all its output is delivered."""
-        while True:
+        """Wait until Valkey has answered the requests that it has, and all that is delivered."""
+        clock, is_at_work = asyncio.get_running_loop().time, True
+        while is_at_work:
             await asyncio.sleep(QUIET_SECONDS)
-            if self._is_idle and not self._held:
-                return
+            # Silence may be a long command. In that case, our own calls have to wait too.
+            had_output, asked_at = self._has_output, clock()
+            for _ in range(2):
+                await self.valkey.offset()
+            is_at_work = had_output or clock() > asked_at + QUIET_SECONDS
+        while self._has_output:
+            await asyncio.sleep(QUIET_SECONDS)
 
     async def _commit(self) -> NoReturn:
         expected = 0
@@ -166,10 +178,11 @@ class Gate:
                     raise KeeperError(said) from None
 
     async def _share_settings(self) -> NoReturn:
-        """Tell the other keepers of the two settings that they need, when a client changes them."""
+        """Follow the settings that clients change, and tell the other keepers of two of them."""
         while True:
             await asyncio.sleep(BEAT_SECONDS)
             await self.valkey.ping_outside_replicas()
+            await self.valkey.read_rights()
             is_protected = await self.valkey.is_protected()
             notifications = await self.valkey.changed_notifications()
             await self.term.share(is_protected=is_protected, notifications=notifications)

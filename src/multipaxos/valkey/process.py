@@ -106,7 +106,7 @@ class KeeperProcess:
         self._port = Port(
             own,
             trust=RenewedContext(options.trusted).current,
-            on_accept=self._keepalive.add,
+            watch=self._keepalive.add,
             timeout_seconds=options.timeout_seconds,
         )
         stored = StoredLog(options.connect, options.name, log)

@@ -3,16 +3,18 @@ Finds the commands in what a client sends, and refuses those that are the keeper
 
 Requests pass on as they arrive, however long they are. To refuse a command, its name is replaced by
 the reason. Valkey then answers in the right order that it knows no such command, quotes the reason,
-and aborts a transaction.
+and aborts a transaction. In the same way, ``EVAL`` and a script replace the name of a command that
+would be unsafe to replay; see ``results``.
 
 This protects against mistakes, and rights are Valkey's own. If a client does make Valkey leave its
 role or drop the replication link, the term ends and nothing is lost.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from multipaxos.valkey import results
 from multipaxos.valkey.control import SILENCE_SECONDS_MAX
 from multipaxos.valkey.room import NO_EVICTION
 from multipaxos.valkey.settings import FIXED, REASONS, SOCKET, USER
@@ -42,10 +44,13 @@ GREETINGS = {
 """What a client sends to connect and to stop a script. The replies show no data."""
 
 _WITH_SUBCOMMANDS = {b"ACL", b"CLIENT", b"CONFIG", b"FUNCTION", b"SCRIPT"}
-_JUDGED = _WITH_SUBCOMMANDS | {b"REPLCONF"} | {name for name, *_ in REFUSED}
+_LOGINS = {b"AUTH", b"HELLO", b"RESET"}
+_JUDGED = _WITH_SUBCOMMANDS | _LOGINS | {b"REPLCONF", results.SORT} | {name for name, *_ in REFUSED}
+_DEFAULT_USER = b"default"
 _SCRIPTS = (b"EVAL", b"EVALSHA", b"FCALL")
 _OF_REPLICAS = (b"listening-port", b"rdb-only")
 """With one of these options of REPLCONF, a client begins to be a replica."""
+_INLINE_NAME = re.compile(rb"\s*\S+")
 _ARRAY = re.compile(rb"\*(-?\d{1,18})\r\n")
 _BULK = re.compile(rb"\$(\d{1,18})\r\n")
 
@@ -71,6 +76,10 @@ class RequestFilter:
         """The client's address."""
         self.is_full = self.stops_scripts = False
         """The state of the room when the last request was passed on."""
+        self.rights: Mapping[bytes, results.Rights] = {}
+        """What each user may do with the commands that need a script."""
+        self._user = _DEFAULT_USER
+        """The user as whom the client has last tried to log in. Valkey checks the real rights."""
         self._rest = b""
         """What has arrived, and cannot be judged yet."""
         self._words_left = 0
@@ -110,9 +119,7 @@ class RequestFilter:
     def _begin_command(self, text: bytes, at: int) -> tuple[int, bytes]:
         """Judge the command *at* that place. Return where its name ends, and what replaces that."""
         if text[at] != ord("*"):
-            end = _line_end(text, at)
-            refusal = self._judge(_inline_words(text[at:end]), is_whole=True)
-            return end, refusal and _begun(1, refusal)
+            return self._take_inline(text, at)
         count, at = _header(_ARRAY, text, at)
         if count <= 0:
             return at, b""
@@ -121,6 +128,7 @@ class RequestFilter:
         if end > len(text) and size < LOOKAHEAD_BYTES:
             raise _IncompleteError
         name = text[name_at : name_at + size].upper()
+        words = [name]
         if name in _JUDGED:
             words = _first_words(text, at, count)
             refusal = self._judge(words, is_whole=len(words) == count)
@@ -129,11 +137,36 @@ class RequestFilter:
                 self._words_left = count - 1
                 return end, _begun(count + 2, name, b"ip-address", self.host.encode())
         elif self.has_only_greeted:
-            self._judge([name], is_whole=False)
+            self._judge(words, is_whole=False)
         self._words_left = count - 1
         if self.stops_scripts and name in _SCRIPTS:
             return end, _begun(count, name + b"_RO")
+        if not refusal and name in results.REMEDIES and self._needs_script(words, count):
+            return end, _begun(count + 2, b"EVAL", results.SCRIPTS[name], b"1")
         return end, refusal and _begun(count, refusal)
+
+    def _take_inline(self, text: bytes, at: int) -> tuple[int, bytes]:
+        """Judge a command on one line. Return where that ends, and what replaces it."""
+        end = _line_end(text, at)
+        words = _inline_words(line := text[at:end])
+        if refusal := self._judge(words, is_whole=True):
+            return end, _begun(1, refusal)
+        if words and self._needs_script(words, len(words)):
+            begun = b'EVAL "%b" 1' % results.SCRIPTS[words[0].upper()]
+            return end, _INLINE_NAME.sub(begun, line, count=1)
+        return end, b""
+
+    def _may_use_script(self, name: bytes) -> bool | None:
+        """Tell whether the user may run the script of *name*; None if not even the command."""
+        return self.rights.get(self._user, results.NEW_USER).get(name)
+
+    def _needs_script(self, words: Sequence[bytes], count: int) -> bool:
+        """Tell whether a script is to run the command of *count* words that begins with *words*."""
+        name = words[0].upper()
+        if not self._may_use_script(name) or count < results.REMEDIES[name].words_min:
+            return False
+        is_known = name == results.SORT and len(words) == count
+        return not is_known or results.has_ties(words) or results.stores_fields(words)
 
     def _judge(self, words: Sequence[bytes], *, is_whole: bool) -> bytes:
         """Return the name that refuses the command with these first *words*; empty to allow it."""
@@ -143,11 +176,28 @@ class RequestFilter:
         command = tuple(word.upper() for word in words[:length])
         self.has_only_greeted &= command in GREETINGS
         arguments = [word.decode(errors="replace").lower() for word in words[length:]]
-        if command != (b"CONFIG", b"SET"):
+        if command[0] in _LOGINS:
+            self._user = _user_in(words) or self._user
+        if command[0] == results.SORT:
+            is_unsafe = self._may_use_script(results.SORT) is False and results.has_ties(words)
+            reason = results.NO_SORT * is_unsafe
+        elif command != (b"CONFIG", b"SET"):
             reason = _why_refused(command, arguments)
         elif not (reason := _why_not_set(arguments, is_full=self.is_full)) and not is_whole:
             reason = "it is too long to be checked"
         return b"%b is refused: %b" % (b" ".join(command), reason.encode()) if reason else b""
+
+
+def _user_in(words: Sequence[bytes]) -> bytes | None:
+    """Return the user as whom the command with these *words* logs in, if it does."""
+    match [word.upper() for word in words]:
+        case [b"RESET"] | [b"AUTH", _]:
+            return _DEFAULT_USER
+        case [b"AUTH", _, _]:
+            return words[1]
+        case [b"HELLO", _, b"AUTH", _, _, *_] | [b"HELLO", _, b"SETNAME", _, b"AUTH", _, _]:
+            return words[3 if words[2].upper() == b"AUTH" else 5]
+    return None
 
 
 def _why_not_set(words: Sequence[str], *, is_full: bool) -> str:

@@ -1,6 +1,7 @@
 """A standby: keeps its Valkey equal to the log, and takes over when the primary falls silent."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from io import BytesIO
 
@@ -28,8 +29,12 @@ class Standby:
         self.is_ready = False
         """Whether Valkey has caught up with the log once."""
 
-    async def follow(self, candidate: Primary) -> Term:
-        """Follow the log until this keeper can begin a term, in which it is *candidate*."""
+    async def follow(self, candidate: Primary, *, on_ready: Callable[[Head], None]) -> Term:
+        """
+        Follow the log until this keeper can begin a term, in which it is *candidate*.
+
+        *on_ready* gets the head with which Valkey first catches up.
+        """
         self.head = first = await self._first_head()
         snapshot = first.snapshot
         assert snapshot is not None
@@ -45,6 +50,8 @@ class Standby:
             # While Valkey applies a long command or loads the snapshot, a quicker standby may win.
             self.applied_offset = await self.valkey.applied_offset()
             if self.applied_offset == head.offset:
+                if not self.is_ready:
+                    on_ready(head)
                 self.is_ready = True
                 if is_vacant and self._witness.are_old_leases_over:
                     primary = replace(candidate, is_protected=await self.valkey.is_protected())

@@ -48,10 +48,11 @@ class Witness:
         """Whether the primary in the last head has lately been seen to write in this chain."""
         self.is_erased = False
         """Whether the head has vanished or gone back within this chain."""
+        self.chain = ""
+        """The chain in which the last head was read."""
         self._stored, self._turn = stored, asyncio.Lock()
         self._head: Head | None = None
         self._silence = Silence(DOUBT_SECONDS)
-        self._chain = ""
         self._checked_at = -inf
         self._began_at = inf
         """Since when each head has followed from the one before."""
@@ -88,10 +89,10 @@ class Witness:
     async def _is_same_chain(self, now: float) -> bool:
         """Ask for the chain's name. If it has changed, forget all."""
         chain = await self._stored.chain()
-        if chain == self._chain:
+        if chain == self.chain:
             self._checked_at = now
             return True
         if chain:  # Otherwise that server has no state yet.
-            self._chain, self._head, self._began_at = chain, None, inf
+            self.chain, self._head, self._began_at = chain, None, inf
             self.has_primary = self.is_erased = self._stored.was_ours = False
         return False

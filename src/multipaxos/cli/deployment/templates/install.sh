@@ -252,10 +252,12 @@ except ConfigError as error:
     sys.exit(str(error))' || fail "${wheel:-the installed release} refuses the users or the configuration, so nothing was changed."
 }
 
-# Succeed if the server's state directory has a file of its name with one of these endings.
+# Succeed if the server has a file with one of these endings, in its present state directory or in its next one.
 has_file() {
-    folder=$(state_dir_in $etc/cluster.toml)
-    for end; do [ ! -e "$folder/$server.$end" ] || return 0; done
+    for config in $etc/cluster.toml cluster.toml; do
+        folder=$(state_dir_in $config)
+        for end; do [ ! -e "$folder/$server.$end" ] || return 0; done
+    done
     return 1
 }
 

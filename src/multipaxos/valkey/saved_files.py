@@ -1,0 +1,109 @@
+"""
+The files in which a keeper saves its data, and what it remembers of them.
+
+Beside each RDB file that may be the last copy lies a *claim*. It outlives the keeper and the keys
+in the cluster, and is deleted once the cluster has the data again.
+"""
+
+import os
+import re
+import time
+from collections.abc import Iterator
+from contextlib import aclosing, suppress
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import IO
+
+import msgspec
+from msgspec import Struct
+
+from multipaxos.valkey.control import Valkey
+from multipaxos.valkey.records import Head
+from multipaxos.valkey.witness import Witness
+
+SAVED_NAME = re.compile(r".+-\d{8}T\d{6}Z-(\d+)\.rdb")
+"""The name of a saved file. It ends with the offset."""
+CLAIM = ".claim"
+
+
+class Claim(Struct, frozen=True, kw_only=True):
+    """What is known of one saved file of the Valkey called *name*."""
+
+    name: str
+    offset: int
+    """
+    How much of the log the file has. The longest log has every acknowledged write.
+
+    This is not Valkey's own offset: a deposed primary has writes that never reached the log.
+    """
+    writes: int
+    """That field of the last head. It grows from term to term, and so decides a tie."""
+    snapshot: int
+    """The first part of that head's snapshot."""
+    chain: str
+    is_erased: bool
+    """Whether the keys were seen to be deleted. Otherwise the keeper could not check them."""
+
+    def is_missing(self, chain: str, head: Head | None) -> bool:
+        """Tell whether *chain* lacks this data, if it has no *head* or that of an empty start."""
+        if head is None or head.snapshot is None:
+            return self.is_erased or chain == self.chain
+        # In another chain, the operator has chosen to go back to a backup.
+        return chain == self.chain and (self.is_erased or head.writes < self.writes)
+
+    def is_needless(self, chain: str, head: Head) -> bool:
+        """Tell whether the data has survived in *chain*, given that Valkey could load *head*."""
+        is_same_log = (chain, head.parts.first) == (self.chain, self.snapshot)
+        return not self.is_erased and is_same_log and head.offset >= self.offset
+
+
+async def save(valkey: Valkey, name: str, head: Head, witness: Witness) -> tuple[Path, Claim]:
+    """Save the data of *valkey*, which was fed or has written the log up to *head* at most."""
+    folder = _lasting_folder()
+    folder.mkdir(0o700, parents=True, exist_ok=True)
+    with NamedTemporaryFile(dir=folder) as file:
+        async with aclosing(await valkey.dump()) as dump:
+            await dump.save(file)
+        offset = min(dump.offset, head.offset)
+        moment = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        path = folder / f"{name}-{head.writes}-{moment}-{offset}.rdb"
+        _keep(file, path)
+    return path, Claim(
+        name=name,
+        offset=offset,
+        writes=head.writes,
+        snapshot=head.parts.first,
+        chain=witness.chain,
+        is_erased=witness.is_erased,
+    )
+
+
+def remember(path: Path, claim: Claim) -> None:
+    """Put the *claim* beside the saved file at *path*."""
+    with NamedTemporaryFile(dir=path.parent) as file:
+        file.write(msgspec.json.encode(claim))
+        _keep(file, path.with_suffix(CLAIM))
+
+
+def claims(name: str) -> Iterator[tuple[Path, Claim]]:
+    """Yield the saved files of the Valkey called *name* that still exist, and have a claim."""
+    with suppress(OSError):
+        for path in sorted(_lasting_folder().glob(f"{name}-*.rdb")):
+            with suppress(OSError, msgspec.DecodeError):
+                claim = msgspec.json.decode(path.with_suffix(CLAIM).read_bytes(), type=Claim)
+                if claim.name == name:
+                    yield path, claim
+
+
+def _keep(file: IO[bytes], path: Path) -> None:
+    """Give the temporary *file* the lasting name *path*."""
+    file.flush()
+    os.fsync(file.fileno())
+    with suppress(FileExistsError):  # Another keeper on this host has the same data.
+        path.hardlink_to(file.name)
+    os.fsync(file.fileno())
+
+
+def _lasting_folder() -> Path:
+    home = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")  # noqa: PTH111 - it never raises
+    return Path(home, "multipaxos-valkey").absolute()

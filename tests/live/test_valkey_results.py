@@ -1,0 +1,110 @@
+"""Writes that Valkey would replay differently: the log holds their results."""
+# ruff: noqa: F811 - fixtures
+
+import socket
+from pathlib import Path
+from typing import Any
+
+import pytest
+import redis
+from tests.live import test_valkey
+from tests.live.keepers import Keeper
+from tests.live.test_valkey import Start, cluster, config, name, start  # noqa: F401
+from tools.valkey_replay.rounds import data_at
+
+pytestmark = test_valkey.pytestmark
+
+TIES = "BY day:* ALPHA"
+ON_FIELDS = (
+    "HDEL {} x y y z",
+    "HGETDEL {} FIELDS 3 x y z",
+    "HPERSIST {} FIELDS 3 z x y",
+    "HEXPIRE {} 5000 GT FIELDS 2 x y",
+    "HPEXPIREAT {} 99999999999999 FIELDS 2 y x",
+    "HPEXPIRE {} 0 FIELDS 2 y x",
+    "HPERSIST {} FIELDS 3 x y",
+    "HEXPIRE {} soon FIELDS 2 x y",
+    "COPY {0} {0}-copy DB 1",
+)
+
+
+def plain(keeper: Keeper, **options: Any) -> redis.Redis:
+    """Return a client that leaves the replies as they are."""
+    client = keeper.client(**options)
+    client.response_callbacks.clear()
+    return client
+
+
+def assert_failover_changes_nothing(primary: Keeper, standby: Keeper) -> None:
+    """Kill *primary*, and compare the data."""
+    before = data_at(primary)
+    primary.end()
+    standby.wait(lambda: standby.metric("primary") == 1)
+    assert data_at(standby) == before
+    assert not standby.said("starts a new Valkey")
+
+
+def test_sorted_ties_survive_a_failover(start: Start) -> None:
+    """Of a set and of a sorted set, in a transaction, and typed as one line."""
+    primary, standby = start(), start()
+    client, jobs = plain(primary), [f"job-{number}" for number in range(600)]
+    client.sadd("set", *jobs)
+    client.zadd("zset", dict.fromkeys(jobs, 0))
+    client.mset({f"day:{job}": job[-1] for job in jobs})
+
+    assert client.execute_command(*f"SORT set {TIES} LIMIT 0 500 STORE a".split()) == 500
+    moving = client.pipeline().execute_command(*f"SORT zset STORE b {TIES}".split())
+    assert moving.lmove("b", "taken").execute()[0] == 600
+    with socket.create_connection(("127.0.0.1", standby.port)) as inline:
+        inline.sendall(f"sort set {TIES} store 'c d'\r\n".encode())
+        assert inline.recv(100) == b":600\r\n"
+
+    assert_failover_changes_nothing(primary, standby)
+
+
+def test_limited_users_keep_their_commands(start: Start, tmp_path: Path) -> None:
+    """Nor does the keeper's script give them more rights."""
+    users = "user a on >p ~* +@all -eval\nuser b on >p ~own* +@all\nuser c on >p %W~* +@all"
+    keeper = start(*config(tmp_path, users))
+    a, b, c = (plain(keeper, username=user, password="p") for user in "abc")
+
+    for client in (a, b, c):
+        client.hset("own", mapping={"x": 1, "y": 2})
+        assert client.hdel("own", "x", "y") == 2
+    with pytest.raises(redis.exceptions.NoPermissionError):
+        b.hdel("other", "x", "y")
+    with pytest.raises(redis.ResponseError, match="Sort by numbers"):
+        a.execute_command(*f"SORT own {TIES} STORE d".split())
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_expired_fields_stay_away(start: Start, tmp_path: Path, protocol: int) -> None:
+    """Each reply is that of the command itself, which a user without scripts gets."""
+    options = config(tmp_path, "hz 1\nuser typist on nopass ~* +@all -eval")
+    primary = start(*options)
+    client = plain(primary, protocol=protocol)
+    if not client.execute_command("COMMAND INFO", "HSETEX")[0] or primary.said("can lose"):
+        pytest.skip("it needs Valkey 9, whose hash fields can expire")
+    standby = start(*options)
+    typist = plain(primary, protocol=protocol, username="typist", password="any")
+
+    for number, line in enumerate(ON_FIELDS):
+        replies = []
+        for who, key in ((client, f"h{number}"), (typist, "typed")):
+            sent = who.pipeline(transaction=False)
+            sent.execute_command("HSETEX", key, "EX", 1000, "FIELDS", 1, "y", 1)
+            if who is client:
+                sent.execute_command("HSETEX", key, "PX", 1, "FIELDS", 1, "x", 2)
+            sent.execute()
+            primary.wait(lambda: not client.hexists(key, "x"))  # noqa: B023
+            sent.execute_command(*line.format(key).split())
+            replies.append(repr(sent.execute(raise_on_error=False)))
+            client.delete("typed")
+        client.execute_command("HSETNX", f"h{number}", "x", 3)
+        assert replies[0] == replies[1], line
+    many = [f"field-{number}" for number in range(9000)]
+    client.hset("large", mapping=dict.fromkeys(many, 1))
+    assert client.execute_command("HPERSIST", "large", "FIELDS", 9000, *many) == [-1] * 9000
+    assert client.hdel("large", *many[1:]) == 8999
+
+    assert_failover_changes_nothing(primary, standby)
