@@ -21,13 +21,12 @@ from tools.valkey_replay.rounds import Round
 from multipaxos import connect
 from multipaxos.client.wire import pack
 from multipaxos.instruments.cli.processes import PROGRAM
+from multipaxos.valkey.child import find_program
 from multipaxos.valkey.records import EMPTY_RDB, Keys, Piece, decode_head, encode_head
 
 pytestmark = test_valkey.pytestmark
 
-KNOWN_DEFECTS = frozenset(
-    {"bitfield", "hexpire", "hpexpire", "hexpireat", "hpexpireat", "hgetex", "hsetex"}
-)
+EXPIRING_FIELDS = frozenset({"hexpire", "hpexpire", "hexpireat", "hpexpireat", "hgetex", "hsetex"})
 
 
 def run(*words: object) -> str:
@@ -183,16 +182,16 @@ def test_import_drops_no_end_of_a_file(start: Start, tmp_path: Path) -> None:
 
 def test_random_writes_survive_a_late_replay(start: Start, cluster: LiveCluster, name: str) -> None:
     """The manual says what the programs themselves do wrong with the commands left out."""
-    played, heir = (
-        Round(1, KNOWN_DEFECTS),
-        Keeper(["--config", cluster.config_path, "--name", name]),
-    )
+    loses_fields = find_program().defect is not None
+    played = Round(1, frozenset({"bitfield", *(EXPIRING_FIELDS if loses_fields else ())}))
+    heir = Keeper(["--config", cluster.config_path, "--name", name])
 
     try:
         assert played.play(start(), heir, batches=100) == []
     finally:
         heir.close()
     assert len(played.counts) > 70
+    assert played.counts["SORT"], "it has drawn ties"
 
 
 def test_snapshot_needs_none_of_maxclients(start: Start, tmp_path: Path) -> None:

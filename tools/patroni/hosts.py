@@ -59,12 +59,30 @@ class Host:
                 command, cwd=self.directory, stdout=log, stderr=log, start_new_session=True
             )
 
+    def stop(self) -> None:
+        """Let Patroni stop. If the cluster is paused, PostgreSQL keeps running."""
+        assert self.process is not None
+        self.process.terminate()
+        self.process.wait()
+
+    def use_store(self, section: Mapping[str, Any]) -> dict[str, Any]:
+        """Put this *section* in place of the store's in Patroni's file, and return the old one."""
+        path = self.directory / "patroni.yml"
+        settings = yaml.safe_load(path.read_text())
+        old = {key: settings.pop(key) for key in ("multipaxos", "raft", "etcd3") if key in settings}
+        path.write_text(yaml.safe_dump(settings | section))
+        return old
+
+    def control(self, *words: str, check: bool = False) -> str:
+        """Run ``patronictl`` here, and return what it prints."""
+        command = [*self.python, "../patronictl.py", "--config-file", "patroni.yml", *words]
+        return subprocess.run(  # noqa: S603 - a command of our own
+            command, cwd=self.directory, capture_output=True, text=True, check=check
+        ).stdout
+
     def members(self) -> str:
         """Return what ``patronictl list`` prints here."""
-        command = [*self.python, "../patronictl.py", "--config-file", "patroni.yml", "list"]
-        return subprocess.run(  # noqa: S603 - a command of our own
-            command, cwd=self.directory, capture_output=True, text=True, check=False
-        ).stdout
+        return self.control("list")
 
     def processes(self) -> list[psutil.Process]:
         """Return all that runs here. PostgreSQL leaves Patroni's tree, but not the directory."""
@@ -159,12 +177,16 @@ class Writer:
 
 @contextmanager
 def running_hosts(
-    addresses: Mapping[str, str], enter: Callable[[str], list[str]] = lambda _: []
+    addresses: Mapping[str, str],
+    enter: Callable[[str], list[str]] = lambda _: [],
+    *,
+    prepare: Callable[[Host], None] = lambda _: None,
 ) -> Iterator[list[Host]]:
     """
     Start a host for each of *addresses*, by name, and yield them once they have a table ``rows``.
 
-    *enter* returns the words that run a command on a host. After a failure, the logs stay.
+    *enter* returns the words that run a command on a host, and *prepare* gets each host before its
+    start. After a failure, the logs stay.
     """
     programs = _postgresql_programs()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -180,6 +202,7 @@ def running_hosts(
                 shutil.chown(directory / name, USER)
             port = int(settings["postgresql"]["listen"].rpartition(":")[2])
             hosts.append(Host(name, directory / name, port, [*enter(name), *python]))
+            prepare(hosts[-1])
             hosts[-1].start()
         primary = primary_of(hosts)
         wait_for("a table", lambda: primary.ask("CREATE TABLE rows (number int)") is not None)

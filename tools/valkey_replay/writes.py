@@ -1,10 +1,13 @@
 """Draws random writes from what a server says of its commands, in COMMAND DOCS."""
 
 from collections.abc import Iterator
+from itertools import chain
 from random import Random
 from typing import Any
 
 import redis
+
+from multipaxos.valkey.results import REMEDIES
 
 SHORT_SECONDS = 2
 """Whatever expires does so within this time, or not for days."""
@@ -14,6 +17,7 @@ RARE = {"flushall", "flushdb", "swapdb"}
 GROUPS = ("string", "hash", "list", "set", "sorted-set", "stream", "hyperloglog", "geo")
 WORDS = ("a", "b", "c", "1", "2")
 IDS = ("*", "*", ">", "$", "0", "1", "2", "3", "4-1", "5")
+TIES_SHARE = 0.05
 SCRIPT = "return redis.pcall(unpack(ARGV))"
 
 
@@ -31,6 +35,8 @@ class Writes:
     def batch(self, now: float) -> list[list[str]]:
         """Return some commands, perhaps in a transaction or in scripts. *now* is the Unix time."""
         chance, self._now = self._chance, now
+        if "sort" in self.docs and chance.random() < TIES_SHARE:
+            return self._sort_with_ties()
         # Commands of one type must meet often, and also meet those for any key, such as RENAME.
         group = chance.choice([doc["group"] for doc in self.docs.values()])
         names = [name for name, doc in self.docs.items() if doc["group"] == group] * 4
@@ -48,10 +54,30 @@ class Writes:
         ]
         way = chance.random()
         if way < 0.1:
-            commands = [["EVAL", SCRIPT, "0", *command] for command in commands]
+            # The keeper cannot see into a script, so the manual warns of these commands there.
+            commands = [
+                command
+                if command[0].upper().encode() in REMEDIES
+                else ["EVAL", SCRIPT, "0", *command]
+                for command in commands
+            ]
         elif way < 0.2:
             commands = [["MULTI"], *commands, ["EXEC"]]
         return [["SELECT", chance.choice("0001")], *commands]
+
+    def _sort_with_ties(self) -> list[list[str]]:
+        """Sort a collection that is a hash table, by weights that are equal or missing."""
+        chance = self._chance
+        members = [f"{'long' * 20}-{number}" for number in chance.sample(range(99), 20)]
+        scored = [word for member in members for word in ("0", member)]
+        fill = chance.choice([["SADD", "ties", *members], ["ZADD", "ties", *scored]])
+        weights = [word for one in members[:12] for word in (f"w:{one}", chance.choice("12"))]
+        options = chance.sample([["ALPHA"], ["DESC"], ["LIMIT", "2", "9"], ["GET", "#"]], 3)
+        target = f"{chance.choice(['list', 'sorted'])}:{chance.randrange(12)}"
+        sort = ["SORT", "ties", "BY", "w:*", *chain(*options), "STORE", target]
+        moves = [sort, ["LMOVE", target, "taken", "LEFT", "LEFT"]]
+        moves = chance.choice([moves, [["MULTI"], *moves, ["EXEC"]]])
+        return [["DEL", "ties"], fill, ["MSET", *weights], *moves]
 
     def _all(self, arguments: Any, keys: list[str]) -> Iterator[str]:
         count = None

@@ -8,6 +8,7 @@ from pathlib import Path
 from tempfile import mkdtemp
 
 import click
+from tools.valkey_storm.network import CUTS, enter_namespace
 from tools.valkey_storm.odd_keeper import BUGS
 from tools.valkey_storm.storm import FAULTS, MOMENTS, BrokenPromiseError, Storm, storm_in
 
@@ -19,8 +20,10 @@ from tools.valkey_storm.storm import FAULTS, MOMENTS, BrokenPromiseError, Storm,
 @click.option("--seed", type=int, help="Repeat the faults of an earlier run, but not their timing.")
 @click.option("--bug", type=click.Choice([*BUGS]), help="Give each keeper this bug.")
 @click.option("--only", multiple=True, type=click.Choice([*FAULTS]), help="Cause only this fault.")
+@click.option("--no-cuts", is_flag=True, help="Leave out the faults that need nftables.")
 def main(
     *,
+    no_cuts: bool,
     only: tuple[str, ...],
     seconds: float,
     rate: float,
@@ -29,12 +32,17 @@ def main(
     bug: str | None,
 ) -> None:
     """Run the storm. The exit code is 1 if a promise was broken."""
+    chosen = [fault for fault in only or FAULTS if not (no_cuts and fault in CUTS)]
+    if not chosen:
+        raise click.UsageError("--no-cuts leaves none of these faults.")
+    if CUTS.keys() & chosen:
+        enter_namespace()
     seed = secrets.randbelow(10**6) if seed is None else seed
     directory = Path(mkdtemp(prefix="valkey-storm-"))
     print(f"seed {seed}; unless all goes well, the logs stay in {directory}", flush=True)
     try:
         with storm_in(directory, rate=rate, seed=seed, bug=bug or "none") as storm:
-            moments = _rage(storm, [*(only or FAULTS)], seconds, gap)
+            moments = _rage(storm, chosen, seconds, gap)
             storm.audit()
     except BrokenPromiseError as error:
         raise click.ClickException(str(error)) from error

@@ -56,6 +56,8 @@ class Load:
         self.accounts = [Account(f"writer-{number}") for number in range(WRITERS)]
         self.violations: list[str] = []
         self.counts = Counter[str]()
+        self.heard = Counter[Keeper]()
+        """How many messages the subscriber at each keeper has got."""
         self.avoided: Keeper | None = None
         """Writers do not connect to this keeper."""
         self.may_be_full = False
@@ -147,6 +149,7 @@ class Load:
             while not self._has_ended.is_set():
                 if got := messages.get_message(ignore_subscribe_messages=True, timeout=0.5):
                     self._judge("message", accounts[got["channel"]], int(got["data"]), 0)
+                    self.heard[keeper] += 1
 
 
 def _script(client: redis.Redis, account: Account, filler: bytes) -> int:

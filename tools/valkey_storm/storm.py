@@ -10,7 +10,7 @@ from random import Random
 
 from tests.live.cluster import UIDS, WAIT_SECONDS_MAX, LiveCluster, keeping
 from tests.live.keepers import Keeper, primary_among
-from tools.valkey_storm import fullness
+from tools.valkey_storm import fullness, network
 from tools.valkey_storm.fullness import SERVER_OPTIONS
 from tools.valkey_storm.load import Load
 
@@ -21,6 +21,7 @@ from multipaxos.valkey.records import Head, Keys, decode_head
 KEEPERS = 3
 REPLIES_AFTER = 30
 """So many writes, and so many reads, show that the clients are served again."""
+DEAF_SECONDS_MAX = 90.0
 MOMENT_SECONDS_MAX = 10.0
 MOMENTS: dict[str, Callable[[Head], object]] = {
     "at any time": lambda _: True,
@@ -51,6 +52,7 @@ class Storm:
         FAULTS[fault](self)
         self.load.avoided = None
         self.await_replies()
+        self._await_messages()
         return has_come
 
     def await_replies(self) -> None:
@@ -149,6 +151,14 @@ class Storm:
         for uid in uids:
             self.cluster.processes[uid].go_on()
 
+    def _await_messages(self) -> None:
+        """Wait until each subscriber gets a message, on its old connection or a new one."""
+        heard, before = self.load.heard, self.load.heard.copy()
+        if not wait_until(
+            lambda: all(heard[one] > before[one] for one in self.keepers), seconds=DEAF_SECONDS_MAX
+        ):
+            raise BrokenPromiseError("a subscriber is connected, but deaf")
+
     def _restart(self, keepers: list[Keeper], number: int) -> None:
         for keeper in keepers:
             keeper.end(number)
@@ -196,7 +206,7 @@ FAULTS: dict[str, Callable[[Storm], None]] = {
         fullness.fill_memory,
         fullness.fill_clients,
     )
-}
+} | network.CUTS
 
 
 @contextmanager
@@ -208,7 +218,10 @@ def storm_in(directory: Path, *, rate: float, seed: int, bug: str = "none") -> I
         leases = [
             ["--lease-reads"] * bool(number or bug == "long-lease") for number in range(KEEPERS)
         ]
-        keepers = [Keeper(["--config", cluster.config_path, *lease], program) for lease in leases]
+        keepers = [
+            Keeper(["--config", cluster.config_path, *lease], [*program, network.source_of(number)])
+            for number, lease in enumerate(leases)
+        ]
         load = Load(keepers, rate=rate, seed=seed)
         stack.callback(load.end)
         for number, keeper in enumerate(keepers):
