@@ -24,7 +24,7 @@ ON_FIELDS = (
     "HPEXPIRE {} 0 FIELDS 2 y x",
     "HPERSIST {} FIELDS 3 x y",
     "HEXPIRE {} soon FIELDS 2 x y",
-    "COPY {0} {0}-copy DB 1",
+    "COPY {0} {0}-copy REPLACE DB 0",
 )
 
 
@@ -93,14 +93,17 @@ def test_expired_fields_stay_away(start: Start, tmp_path: Path, protocol: int) -
         for who, key in ((client, f"h{number}"), (typist, "typed")):
             sent = who.pipeline(transaction=False)
             sent.execute_command("HSETEX", key, "EX", 1000, "FIELDS", 1, "y", 1)
+            sent.expire(key, 9000)
             if who is client:
                 sent.execute_command("HSETEX", key, "PX", 1, "FIELDS", 1, "x", 2)
             sent.execute()
             primary.wait(lambda: not client.hexists(key, "x"))  # noqa: B023
             sent.execute_command(*line.format(key).split())
             replies.append(repr(sent.execute(raise_on_error=False)))
-            client.delete("typed")
-        client.execute_command("HSETNX", f"h{number}", "x", 3)
+            client.delete("typed", "typed-copy")
+        # Valkey soon removes the field everywhere. These writes would make a difference last.
+        sent.copy(f"h{number}", f"kept{number}").hset(f"h{number}", "new", 1)
+        sent.hsetnx(f"h{number}-copy", "x", 3).execute()
         assert replies[0] == replies[1], line
     many = [f"field-{number}" for number in range(9000)]
     client.hset("large", mapping=dict.fromkeys(many, 1))

@@ -53,10 +53,10 @@ def etcd() -> Iterator[Sections]:
     client, peer = addresses(2)
     words = [f"--{kind}-client-urls=http://{client}" for kind in ("listen", "advertise")]
     words += [f"--{kind}-peer-urls=http://{peer}" for kind in ("listen", "initial-advertise")]
-    words += [f"--initial-cluster=default=http://{peer}", "--log-level=error"]
+    words += [f"--initial-cluster=default=http://{peer}"]
     with (
         tempfile.TemporaryDirectory() as folder,
-        subprocess.Popen([program, *words], cwd=folder) as process,  # noqa: S603
+        subprocess.Popen([program, *words], cwd=folder, stderr=subprocess.DEVNULL) as process,  # noqa: S603
     ):
         try:
             yield lambda _: {"etcd3": {"host": client}}

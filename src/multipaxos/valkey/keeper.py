@@ -114,12 +114,12 @@ class Keeper:
         """Hand over. Unless the cluster surely has the data, wait until a copy is saved."""
         self._is_stopping = True
         await self._hand_over()
-        if self.standby is None or await self.rescue.is_stored():
+        if (standby := self.standby) is None or await self.rescue.is_stored():
             return
         while self._witness.is_erased and self.standby is not None:
             await asyncio.sleep(POLL_SECONDS)
-        if self.standby is not None and (head := self._last_head):
-            await self.rescue.save_in_doubt(self.standby.valkey, head)
+        if head := self._last_head:
+            await self.rescue.save_in_doubt(standby.valkey, head)
 
     async def live(self, valkey: Valkey) -> None:
         """Make a new *valkey* a standby, and then the primary, until a KeeperError ends that."""
