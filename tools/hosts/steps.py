@@ -397,7 +397,7 @@ def recover_by_mistake(you: Operator) -> None:
         sys.exit("The refusal does not name the client's record.")
     you.type(f"{ON_PROXY} systemctl restart multipaxos-proxy")
     you.await_output(f"{ON_PROXY} systemctl status multipaxos-proxy --lines 0", "given up")
-    you.type(f"{PROXY_LOG} | grep 'restart the proxy'", code=1)
+    you.type(f"{PROXY_LOG} --since @{since:.0f} | grep 'restart the proxy'", code=1)
     you.type("ssh 10.0.0.1 systemctl start multipaxos@A")
     for host in (first, second, third):
         host.block([])
