@@ -9,7 +9,7 @@ from tempfile import mkdtemp
 
 import click
 from tools.valkey_storm.network import CUTS, enter_namespace
-from tools.valkey_storm.odd_keeper import BUGS
+from tools.valkey_storm.odd_keeper import ALL_BUGS
 from tools.valkey_storm.storm import FAULTS, MOMENTS, BrokenPromiseError, Storm, storm_in
 
 
@@ -18,7 +18,7 @@ from tools.valkey_storm.storm import FAULTS, MOMENTS, BrokenPromiseError, Storm,
 @click.option("--rate", default=60.0, help="Writes a second, and as many reads.")
 @click.option("--gap", default=1.0, help="The seconds between two faults.")
 @click.option("--seed", type=int, help="Repeat the faults of an earlier run, but not their timing.")
-@click.option("--bug", type=click.Choice([*BUGS]), help="Give each keeper this bug.")
+@click.option("--bug", type=click.Choice([*ALL_BUGS]), help="Give each keeper this bug.")
 @click.option("--only", multiple=True, type=click.Choice([*FAULTS]), help="Cause only this fault.")
 @click.option("--no-cuts", is_flag=True, help="Leave out the faults that need nftables.")
 def main(

@@ -65,9 +65,10 @@ BUGS = {
     "unchecked-read": _unchecked_read,
     "no-fence": _no_fence,
     "long-lease": _long_lease,
-    "no-keepalive": _no_keepalive,
 }
 """Each function plants its bug, with a function like setattr."""
+ALL_BUGS = BUGS | {"no-keepalive": _no_keepalive}
+"""Those, and the one that shows only on real sockets."""
 
 
 def _allow_cuts() -> None:
@@ -101,7 +102,7 @@ def _connect_from(source: str) -> None:
 
 if __name__ == "__main__":
     if (bug := sys.argv.pop(1)) != "none":
-        BUGS[bug](setattr)
+        ALL_BUGS[bug](setattr)
     _connect_from(sys.argv.pop(1))
     _allow_cuts()
     main(prog_name="multipaxos")
