@@ -1,6 +1,7 @@
 """Writes that Valkey would replay differently: the log holds their results."""
 # ruff: noqa: F811 - fixtures
 
+import os
 import socket
 from pathlib import Path
 from typing import Any
@@ -8,9 +9,12 @@ from typing import Any
 import pytest
 import redis
 from tests.live import test_valkey
+from tests.live.cluster import WAIT_SECONDS_MAX, LiveCluster
 from tests.live.keepers import Keeper
 from tests.live.test_valkey import Start, cluster, config, name, start  # noqa: F401
 from tools.valkey_replay.rounds import data_at
+
+from multipaxos import connect
 
 pytestmark = test_valkey.pytestmark
 
@@ -75,6 +79,21 @@ def test_limited_users_keep_their_commands(start: Start, tmp_path: Path) -> None
         b.hdel("other", "x", "y")
     with pytest.raises(redis.ResponseError, match="Sort by numbers"):
         a.execute_command(*f"SORT own {TIES} STORE d".split())
+
+
+def test_full_store_still_deletes_fields(start: Start, cluster: LiveCluster) -> None:
+    """It refuses a SORT that stores, as it refuses the command itself."""
+    keeper = start()
+    client = plain(keeper, protocol=2)
+    client.hset("hash", mapping={"x": os.urandom(2**20), "y": 1, "z": os.urandom(2**20)})
+    client.sadd("set", "a", "b")
+    with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
+        store.set_rule("quota_mib", 4)
+    keeper.wait(lambda: client.execute_command("CONFIG GET", "maxmemory") == [b"maxmemory", b"1"])
+
+    with pytest.raises(redis.OutOfMemoryError):
+        client.execute_command(*f"SORT set {TIES} STORE list".split())
+    assert client.hdel("hash", "x", "y") == 2
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
