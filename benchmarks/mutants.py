@@ -39,7 +39,7 @@ from cosmic_ray.plugins import get_operator, operator_names
 from rich.console import Console
 
 CHECKOUT = Path(__file__).resolve().parent.parent
-COPIED = ("src", "spec", "example", "tests", "benchmarks", "docs")
+COPIED = ("src", "spec", "example", "tests", "benchmarks", "docs", "tools")
 SPARE_SECONDS = 5
 """A mutant hangs if a test takes this much more processor time than it took under coverage."""
 QUICK_SECONDS = 0.01
@@ -67,6 +67,8 @@ class Part:
     tests: tuple[str, ...]
     needs_redis_clients: bool = False
     """If true, the campaign comes first, and the tests only meet the mutants that it has missed."""
+    is_protocol: bool = False
+    """If true, a mutant that passes the tests also meets a campaign without Redis clients."""
 
     def paths(self) -> list[Path]:
         """Return the mutated files."""
@@ -81,6 +83,7 @@ PARTS = {
             *(f"tests/runtime/test_{name}.py" for name in ("driver", "early_votes", "old_copies")),
             *(f"tests/runtime/test_{name}.py" for name in ("codec", "long_messages", "requests")),
         ),
+        is_protocol=True,
     ),
     "service": Part(
         mutated=(
@@ -99,6 +102,8 @@ PARTS = {
         ),
         needs_redis_clients=True,
     ),
+    "atomic": Part(mutated=("client/atomic/*.py",), tests=("tests/atomic",)),
+    "term": Part(mutated=("valkey/term.py",), tests=("tests/valkey",)),
 }
 
 
@@ -160,6 +165,7 @@ def draw(part: Part, count: int, seed: int) -> list[Mutant]:
     """Draw places, and one mutation for each: else the eleven ways to spoil a ``+`` dominate."""
     rng = random.Random(seed)
     population = [place for path in part.paths() for place in places(path)]
+    count = min(count, len(population))
     console.print(f"Drawing {count} of {len(population):,} places.")
     return [mutant_of(*rng.choice(place)) for place in rng.sample(population, count)]
 
@@ -200,7 +206,7 @@ class Survey:
         """Run all tests; if they and the campaign pass, write the survey to *path*."""
         with self.coverage.collect():
             failed = pytest.main([*self.part.tests, "-x", "-q"], plugins=[self])
-        if failed or not (self.part.needs_redis_clients or passes_protocol_campaign()):
+        if failed or (self.part.is_protocol and not passes_protocol_campaign()):
             return False
         measured = self.coverage.get_data()
         lines = {
@@ -276,7 +282,7 @@ def passes(part: Part, files: list[dict[str, float]]) -> bool:
         begin(file, 4 * SPARE_SECONDS)
         if pytest.main([file, "-x", "-q", "--tb=no", "--assert=plain"], plugins=[Selection(tests)]):
             return False
-    return part.needs_redis_clients or passes_protocol_campaign()
+    return not part.is_protocol or passes_protocol_campaign()
 
 
 def in_child(work: Callable[[], bool]) -> int:
