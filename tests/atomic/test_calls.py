@@ -4,19 +4,18 @@ import asyncio
 import contextvars
 import inspect
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
 from uuid import uuid4
 
-import msgspec
 import pydantic
 import pytest
-from tests.client.cluster import LOSE, A, B, C, SocketCluster
+from tests.client.cluster import LOSE, A, B, SocketCluster
 from tests.client.test_coalescing import ADDRESSES, run
 
 from multipaxos import (
@@ -29,7 +28,7 @@ from multipaxos import (
 )
 from multipaxos.chain.links import Refused
 from multipaxos.client.atomic import requests
-from multipaxos.machines.dictionary import Dictionary
+from multipaxos.client.atomic.run import Write
 from multipaxos.recipes import Counter
 
 
@@ -61,28 +60,6 @@ class Account:
     """A dataclass whose constraint only pydantic knows."""
 
     balance: int = pydantic.Field(ge=0, alias="Balance")
-
-
-class Sparse(msgspec.Struct, omit_defaults=True):
-    """A value whose default is not stored."""
-
-    who: str
-    price: int = 0
-
-
-@pytest.fixture
-def cluster() -> Iterator[SocketCluster]:
-    """Three servers with a dictionary."""
-    cluster = SocketCluster(A, B, C, machine=Dictionary())
-    yield cluster
-    cluster.end()
-
-
-@pytest.fixture
-def store(cluster: SocketCluster) -> Iterator[Value]:
-    """Yield a blocking store of the cluster."""
-    with connect(ADDRESSES, open_socket=cluster.connect, timeout_seconds=200) as store:
-        yield store
 
 
 def sent(cluster: SocketCluster, name: str) -> list[list[str]]:
@@ -153,36 +130,6 @@ def test_a_secret_is_not_replaced_by_asterisks(store: Value) -> None:
         store.atomic(lambda: rows["k"].append(Secret(word="")))()
 
     assert store.get("k") == text
-
-
-@pytest.mark.parametrize("kind", [Booking, Model, Sparse])
-def test_a_newer_field_is_never_dropped(store: Value, kind: Any) -> None:
-    """The value can be read, but not changed, replaced or moved."""
-    rows = ReplicatedDict(store, "", type=list[kind])
-    store.set("7", text := '[{"who":"Ada","meal":"fish"}]')
-
-    for write in (
-        store.atomic(lambda: setattr(rows["7"][0], "who", "Bob")),
-        store.atomic(lambda: rows.update({"8": rows.pop("7")})),
-        lambda: rows.update({"7": rows["7"]}),
-    ):
-        with pytest.raises(ValueError, match=r"'7' would drop `\$\[0\].meal`"):
-            write()
-
-    assert store.atomic(lambda: rows["7"][0].who)() == "Ada"
-    assert store.get_prefix("") == {"7": text}
-
-
-def test_a_field_can_be_dropped_on_purpose_or_as_a_default(store: Value) -> None:
-    """The check harms nobody who loses nothing."""
-    seats = ReplicatedDict(store, "", type=Booking)
-    store.set_many({"a": '{"who":"Ada","meal":1}', "b": '{"who":"Ada","price":0}'})
-
-    store.atomic(lambda: seats.update(a=replace(seats.pop("a"))))()
-    ReplicatedDict(store, "", type=Sparse)["b"] = Sparse("Bob")
-
-    assert "meal" not in store.get("a")
-    assert store.get("b") == '{"who":"Bob"}'
 
 
 def test_changes_in_place_are_written_once(store: Value) -> None:
@@ -293,7 +240,7 @@ def test_a_call_that_loses_every_race_gets_its_turn(store: Value, cluster: Socke
     wins = iter(range(100, 200))
 
     def rival() -> None:
-        cluster.someone_does(*requests.commit({}, {"n": str(next(wins))}, ()))
+        cluster.someone_does(*requests.commit({}, [Write("n", str(next(wins)))], ()))
 
     assert adder(store)("n", rival) > 100
     assert store.keys() == ["n"]
@@ -306,7 +253,7 @@ def test_a_call_whose_key_keeps_moving_gets_its_turn(store: Value, cluster: Sock
     @store.atomic
     def follow() -> None:
         key = str(counts.get("n"))
-        cluster.someone_does(*requests.commit({}, {"n": str(next(wins))}, ()))
+        cluster.someone_does(*requests.commit({}, [Write("n", str(next(wins)))], ()))
         counts.setdefault(key, 1)
 
     follow()
@@ -436,19 +383,6 @@ def test_an_argument_is_not_used_up_by_the_first_run(store: Value) -> None:
     for keys in (iter("ab"), {"keys": iter("ab")}):
         with pytest.raises(TypeError, match="not an iterator"):
             drain(keys)
-
-
-def test_no_field_vanishes_on_its_way_into_another_value(store: Value) -> None:
-    """Nor does one that the type lacks. A plain deletion is allowed."""
-    seats = ReplicatedDict(store, "seats/", type=Sparse)
-    archive = ReplicatedDict(store, "archive/", type=list[Sparse])
-    store.set("seats/a", '{"who":"Ada","new":7}')
-
-    with pytest.raises(ValueError, match="would drop"):
-        store.atomic(lambda: archive.setdefault("all", []).append(seats.pop("a")))()
-    with pytest.raises(ValueError, match="would drop"):
-        seats["b"] = {"who": "Bob", "prize": 1}
-    assert store.atomic(lambda: seats.pop("a"))() == Sparse("Ada")
 
 
 def test_a_change_that_json_hides_gets_a_warning(store: Value) -> None:

@@ -166,7 +166,7 @@ class FakeConnection:
         if plan not in {b"", LOSE, DROP}:
             return plan
         try:
-            command = self._checked(command)
+            command = self.checked(command)
         except RefusedError as error:
             return resp.error(str(error))
         outcome = None if plan == DROP else self.server.cluster.take(request_id, since, command)
@@ -178,7 +178,8 @@ class FakeConnection:
         assert outcome is not None, "it was applied"
         return not_done(outcome, with_code=self.wants_codes)
 
-    def _checked(self, command: tuple[str, ...]) -> tuple[str, ...]:
+    def checked(self, command: tuple[str, ...]) -> tuple[str, ...]:
+        """Return *command* as it would be proposed, or raise RefusedError."""
         machine = self.server.cluster.machine
         if command[:2] == (MULTIPAXOS, TOGETHER):
             if self.server.is_old:

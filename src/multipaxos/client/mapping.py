@@ -16,12 +16,17 @@ from typing_extensions import TypeVar, override
 
 from multipaxos.client.atomic.requests import CLAIM_SUFFIX
 from multipaxos.client.atomic.run import Run, current_run
-from multipaxos.client.codecs import Codec, TypedCodec
+from multipaxos.client.calls import milliseconds
+from multipaxos.client.codecs.plain import Codec
+from multipaxos.client.codecs.typed import TypedCodec
 from multipaxos.client.methods import AsyncMethods, BlockingMethods
 from multipaxos.machines.texts.patterns import literal
 
 V = TypeVar("V", default=Any)
 D = TypeVar("D")
+
+EXPIRY_SECONDS_MAX = 10**10
+"""About 300 years. A time that the servers cannot hold would fail only one write of a commit."""
 
 _MISSING: Any = object()
 
@@ -87,7 +92,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
 
     @override
     def __setitem__(self, key: str, value: V) -> None:
-        stored = self._stored(key)
+        stored = self._writable(key)
         if run := self._run():
             run.assign(stored, value, self._codec)
         elif self._needs_function():
@@ -129,6 +134,27 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         run.need(map(self._stored, keys))
         return [*map(self.get, keys)]
 
+    def expire(self, key: str, seconds: float | None) -> bool:
+        """
+        Let *key* expire in *seconds*, or never if that is None; return whether the key exists.
+
+        Within an atomic function, this is part of the commit, from which the time counts. A later
+        write of the key removes its expiry.
+
+        >>> replies = ReplicatedDict(dictionary, "replies/", type=str)
+        >>> replies["request 17"] = "done"
+        >>> replies.expire("request 17", 3600), replies.expire("request 18", 3600)
+        (True, False)
+        """
+        stored, span = self._stored(key), None if seconds is None else milliseconds(seconds)
+        if seconds is not None and seconds > EXPIRY_SECONDS_MAX:
+            raise ValueError(f"a time to live of {seconds!r} seconds is too long: pass None")
+        if (run := self._run()) is None:
+            return self.store.expire(stored, seconds) or (seconds is None and key in self)
+        if exists := run.has(stored):
+            run.expire(stored, span)
+        return exists
+
     def copy(self) -> dict[str, V]:
         """Return an ordinary dict of all items, as they were at one moment."""
         if self._run():
@@ -159,17 +185,18 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         """Set all these items in one step."""
         items = dict(other, **more)
         if self._needs_function():
-            self.store.atomic(super().update)(items)
+            # Not as an argument, which would be copied: the dict knows the objects that it read.
+            self.store.atomic(lambda: MutableMapping.update(self, items))()
         else:
             encode = self._codec.encode
-            self.store.set_many({self._stored(key): encode(key, items[key]) for key in items})
+            self.store.set_many({self._writable(key): encode(key, items[key]) for key in items})
 
     @override
     def setdefault(self, key: str, default: V = None, /) -> V:  # type: ignore[assignment]
         """Set *key* unless it exists, in one step; return its value."""
         if self._run():
             return super().setdefault(key, default)
-        text = self._codec.encode(self._stored(key), default)
+        text = self._codec.encode(self._writable(key), default)
         old = self.store.call("SET", self._stored(key), text, "NX", "GET")
         return self._decode(key, text if old is None else old)
 
@@ -222,8 +249,13 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             raise TypeError(f"the keys of a ReplicatedDict are texts, not {type(key).__name__}")
         return self.prefix + key
 
+    def _writable(self, key: object) -> str:
+        if (stored := self._stored(key)).endswith(CLAIM_SUFFIX):
+            raise ValueError(f"the key {key!r} is reserved, since it ends with {CLAIM_SUFFIX!r}")
+        return stored
+
     def _decode(self, key: str, text: str | None) -> V:
         if text is None:
             raise KeyError(key)
-        value: V = self._codec.decode(self._stored(key), text)
+        value: V = self._codec.lend(self._stored(key), text)
         return value

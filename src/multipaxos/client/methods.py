@@ -8,7 +8,7 @@ blocking versions.
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
-from functools import cached_property, partial
+from functools import cached_property
 from inspect import getmembers, isfunction
 from itertools import chain, starmap
 from math import inf
@@ -18,7 +18,7 @@ from typing import Any, AnyStr, ParamSpec, TypeVar
 from typing_extensions import override
 
 from multipaxos.chain.links import Outcome
-from multipaxos.client.atomic.run import current_run
+from multipaxos.client.atomic.run import NotAtomic
 from multipaxos.client.atomic.runner import Runner
 from multipaxos.client.atomic.threads import ThreadRunner
 from multipaxos.client.calls import (
@@ -62,24 +62,6 @@ SCAN_COUNT = 100
 SCAN_END = "0"
 
 
-class _NotAtomic(partial[Any]):
-    """
-    A store's method that raises TypeError within an atomic function.
-
-    The method cannot check that itself: a plain function cannot await it, so it would never run.
-    """
-
-    @override
-    def __call__(self, /, *arguments: Any, **options: Any) -> Any:
-        store, *_ = self.args
-        if current_run(store) is not None:
-            raise TypeError(
-                "an atomic function can use its store only through a ReplicatedDict: call the "
-                "store's methods and the recipes before or after it"
-            )
-        return super().__call__(*arguments, **options)
-
-
 class Store(ABC):
     """
     The base class of all stores, with the private coroutines that the public methods call.
@@ -108,7 +90,7 @@ class Store(ABC):
         # Only a store that has atomic functions pays for the check in its other methods.
         for name, method in getmembers(type(self), isfunction):
             if not name.startswith("_") and name != "atomic":
-                vars(self).setdefault(name, _NotAtomic(method, self))
+                vars(self).setdefault(name, NotAtomic(method, self))
         return self._new_runner()
 
     async def _result(self, command: Sequence[Argument], seconds: Timeout, *kinds: type) -> Any:

@@ -78,6 +78,8 @@ If a watched key was written, the server logs this in place of the client's tran
 PRESENT = "PRESENT"
 """The name of an internal variant of EXISTS that accepts keys from several databases at once."""
 CONDITIONS = frozenset({EXPECT, WATCHED, AT, REPLY, UNWRITTEN, WRITTEN})
+STEPWISE = "multipaxos: watchers see each step"
+"""The text that marks a transaction for :func:`stepwise`."""
 SCRIPT = "SCRIPT"
 """
 The first word of a request to run a script.
@@ -269,6 +271,22 @@ def expect_unwritten(link: int, names: Iterable[str]) -> Command:
     *link* is the number of that entry. Each key in *names* includes the prefix of its database.
     """
     return UNWRITTEN, str(link), *names
+
+
+def stepwise(writes: Sequence[Command]) -> list[Command]:
+    """
+    Return a transaction's commands that make *writes*, such that watchers see the effect of each.
+
+    Otherwise they see only the last value of a key. The mark is a first command that can change
+    nothing and needs no further rights, so all versions of the machine accept it.
+    """
+    return [("CAS", writes[0][1], STEPWISE, STEPWISE), *writes]
+
+
+def is_stepwise(commands: Sequence[Command], machine: StateMachine) -> bool:
+    """Tell whether a transaction's *commands* have a mark that *machine* knows as stepwise."""
+    is_known = machine.is_built_in and machine.version >= Since.STEPWISE_CHANGES
+    return is_known and any(one[2:4] == (STEPWISE, STEPWISE) for one in commands[:1])
 
 
 def watch_of(condition: Command) -> Watch | None:

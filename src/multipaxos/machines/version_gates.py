@@ -53,3 +53,6 @@ class Since:
 
     SPARED_VALKEYS: Final = 10
     """FLUSHDB and FLUSHALL keep the keys of ``multipaxos valkey``."""
+
+    STEPWISE_CHANGES: Final = 11
+    """A transaction may ask that watchers see each of its writes. That moves their positions."""

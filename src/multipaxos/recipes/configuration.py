@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from typing_extensions import override
 
-from multipaxos.client.codecs import from_json
+from multipaxos.client.codecs.plain import from_json
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.shell import finish
 from multipaxos.client.watching import Change

@@ -13,6 +13,7 @@ from math import inf
 from typing import Any, TypeVar, Unpack, cast
 from weakref import ref
 
+from multipaxos.client.atomic.run import NotAtomic
 from multipaxos.client.errors import ClosedError
 from multipaxos.recipes.calls import Call
 from multipaxos.recipes.leases import Hold
@@ -160,6 +161,6 @@ def with_asker(method: M) -> M:
     class Asked:
         def __get__(self, recipe: Fenced | None, _: type) -> Any:
             function = cast("Callable[..., Any]", method)
-            return partial(function, recipe, _asker=recipe.runner.caller()) if recipe else method
+            return NotAtomic(function, recipe, _asker=recipe.runner.caller()) if recipe else method
 
     return cast("M", Asked())

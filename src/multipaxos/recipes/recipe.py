@@ -2,10 +2,13 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from inspect import iscoroutinefunction
+from inspect import iscoroutinefunction, isfunction
 from typing import Any, ClassVar, TypeAlias, TypedDict, Unpack
 from weakref import WeakValueDictionary
 
+from typing_extensions import override
+
+from multipaxos.client.atomic.run import NotAtomic
 from multipaxos.client.calls import as_texts
 from multipaxos.client.methods import AsyncMethods, BlockingMethods
 from multipaxos.errors import MultipaxosError
@@ -36,6 +39,16 @@ class Options(TypedDict, total=False):
     clock: Callable[[], float] | None
 
 
+@dataclass
+class _Awaited:
+    """A public coroutine *method*, which an atomic function would call but could not await."""
+
+    method: Callable[..., Any]
+
+    def __get__(self, recipe: object, _: type) -> Callable[..., Any]:
+        return self.method if recipe is None else NotAtomic(self.method, recipe)
+
+
 class Recipe:
     """
     The base class of recipes and sessions.
@@ -49,6 +62,14 @@ class Recipe:
     is_paced: ClassVar = True
     shares_leases: ClassVar = False
     leases_type: ClassVar[type[Leases]] = Leases
+
+    @override
+    def __init_subclass__(cls) -> None:
+        """Let the public coroutines of an asyncio recipe refuse a call from an atomic function."""
+        super().__init_subclass__()
+        for name, method in [*vars(cls).items()]:
+            if isfunction(method) and iscoroutinefunction(method) and not name.startswith("_"):
+                setattr(cls, name, _Awaited(method))
 
     def __init__(
         self,

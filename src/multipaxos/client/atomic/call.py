@@ -1,17 +1,18 @@
 """One call of an atomic function, through all its runs."""
 
 import pickle
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from contextvars import Context, copy_context
 from copy import deepcopy
 from dataclasses import dataclass, field
 from functools import partial
-from types import CoroutineType, GeneratorType
+from io import IOBase
+from types import CoroutineType
 from typing import Any
 
-from multipaxos.client.atomic.run import CURRENT, Run, Texts
-from multipaxos.client.codecs import foreign_parts
+from multipaxos.client.atomic.run import CURRENT, Run, Texts, Write
+from multipaxos.client.codecs.objects import SCALARS, foreign_parts
 from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOutcomeError
 
 NOT_PLAIN = "an atomic function must be a plain def, without async, await or yield"
@@ -26,21 +27,36 @@ LOSSES_TO_CLAIM_ALL = 6
 
 def copier_of(arguments: list[Any]) -> Callable[[], list[Any]]:
     """Return a function that copies the data in *arguments*, so that a run may change it."""
+    if SCALARS.issuperset(map(type, arguments)):
+        return lambda: arguments
     shared = {id(part): part for part in foreign_parts(arguments)}
     if any(isinstance(part, Iterator) for part in shared.values()):
         raise TypeError("an atomic function runs several times: pass it a list, not an iterator")
     if not shared:
-        with suppress(pickle.PicklingError, AttributeError, TypeError):
+        with suppress(Exception):  # A local class cannot be pickled, for example.
             return partial(pickle.loads, pickle.dumps(arguments))  # Much quicker than deepcopy.
     return partial(_copy_of, arguments, shared)
 
 
-def _copy_of(value: Any, shared: dict[int, object]) -> Any:
+def _copy_of(arguments: list[Any], shared: dict[int, object]) -> list[Any]:
     try:
-        return deepcopy(value, dict(shared))
-    except TypeError:
-        # Besides its fields, an object holds something like a store.
-        return [_copy_of(part, shared) for part in value] if type(value) is list else value
+        return deepcopy(arguments, dict(shared))
+    except Exception as error:
+        said = f"an atomic function runs several times, but its arguments cannot be copied: {error}"
+        raise TypeError(said) from error
+
+
+def _check_result(result: object) -> None:
+    """Raise TypeError if a part of *result* would run after the call, outside its snapshot."""
+    for part in foreign_parts(result):
+        if isinstance(part, CoroutineType):
+            part.close()
+            raise TypeError(NOT_PLAIN)
+        if isinstance(part, Iterator | AsyncIterator) and not isinstance(part, IOBase):
+            raise TypeError(
+                f"an atomic function cannot return a lazy {type(part).__name__}, which would run "
+                "after the call: return a list"
+            )
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -61,7 +77,7 @@ class Call:
     keys: Texts = field(default_factory=dict)
     """The keys that its last run has needed, with the values that it saw."""
     prefixes: set[str] = field(default_factory=set)
-    writes: Texts = field(default_factory=dict)
+    writes: list[Write] = field(default_factory=list)
     """What its last run would write."""
     runs: int = 0
     losses: int = 0
@@ -74,6 +90,8 @@ class Call:
     """Why its read has no answer; empty once it has one."""
     claim_refusal: str = ""
     """Why it could not claim its keys, if it has tried."""
+    false_claims: set[str] = field(default_factory=set)
+    """The names of claims under which somebody has stored something else."""
     is_committing: bool = False
     is_done: bool = False
 
@@ -86,7 +104,7 @@ class Call:
     def run(self, run: Run) -> None:
         """Run the function once, and keep its result or its exception."""
         self.runs += 1
-        self.writes, self._error = {}, None
+        self.writes, self._error = [], None
         try:
             self.context.copy().run(self._run, run)
         except BaseException as error:  # noqa: BLE001 - the caller gets it
@@ -111,9 +129,7 @@ class Call:
         count = len(arguments) - len(self.keywords)
         options = dict(zip(self.keywords, arguments[count:], strict=True))
         self._result = self.function(*arguments[:count], **options)
-        if isinstance(self._result, CoroutineType | GeneratorType):
-            self._result.close()
-            raise TypeError(NOT_PLAIN)
+        _check_result(self._result)
         if run.is_complete:
             self.writes = run.writes(assumes_new=self._has_returned)
             self._has_returned = True

@@ -4,23 +4,30 @@ The requests that atomic functions send: a read, a commit, and a claim.
 A slow or distant caller could lose every race for a busy key. So a call that keeps losing *claims*
 the key for one attempt, and the commits of others fail meanwhile. Safety never depends on a claim.
 It is stored beside its key, so the same rights apply, and it expires. It is a set, because watches
-and ``get_prefix`` see only strings.
+and ``get_prefix`` see only strings. Any other key with such a name is a *false claim*, which is
+ignored.
 """
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, groupby
 from typing import Any, TypeAlias
 
-from multipaxos.client.atomic.run import Snapshot, Texts
+from multipaxos.client.atomic.run import Snapshot, Texts, Write
 from multipaxos.client.calls import milliseconds
 from multipaxos.client.coalescing import together
-from multipaxos.client.errors import CommandError, RefusedError
-from multipaxos.machines.pipelines import ALONE, expect, expect_value, pack_conditional
+from multipaxos.client.errors import CommandError, RefusedError, UnknownOutcomeError
+from multipaxos.machines.keyspace.entries import NO_END
+from multipaxos.machines.pipelines import ALONE, expect, expect_value, pack_conditional, stepwise
 from multipaxos.machines.state_machine import Command, Failure
+from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
 
 Send: TypeAlias = Callable[[Command], Awaitable[Any]]
-"""Sends a request, and returns its result or raises the store's error."""
+"""
+Sends a request, and returns its result or raises the store's error.
+
+The result is TOO_LARGE if the request was applied, but its reply was lost and too long to be kept.
+"""
 
 CLAIM_SUFFIX = ":multipaxos-claim"
 CLAIM_CHARACTERS_MAX = 1000
@@ -56,20 +63,51 @@ async def _results_of(send: Send, reads: list[Command]) -> Any:
             return results
     # A batch is limited in length, and leaves out what is invalid or follows a long reply. A
     # transaction costs a write, but is answered in full or refused with the reason.
-    return await send(pack_conditional((), reads))
+    results = await send(pack_conditional((), reads))
+    if results == TOO_LARGE or TOO_LARGE in results:
+        raise UnknownOutcomeError(RESULT_LOST)  # It was resent. The next attempt reads again.
+    return results
 
 
-def commit(seen: Texts, writes: Texts, claims: Collection[str]) -> Command:
-    """Return a request that makes *writes* and ends our *claims*, if all is as it was *seen*."""
+def commit(
+    seen: Texts, writes: Sequence[Write], claims: Collection[str], ignored: Collection[str] = ()
+) -> Command:
+    """
+    Return a request that makes *writes* and ends our *claims*, if all is as it was *seen*.
+
+    It also requires that nobody else claims a key that it replaces. *ignored* are false claims.
+    """
     conditions = [_unchanged(key, text) for key, text in seen.items() if text is not None]
     missing = [key for key, text in seen.items() if text is None]
+    keys = dict.fromkeys(write.key for write in writes)
     # Creating a key ignores its claim. That can cost the claim's holder only one more attempt.
-    replaced = [claim_on(key) for key in writes if seen.get(key, "") is not None]
-    conditions += _absent(missing + [name for name in replaced if name not in claims])
-    pairs = [(key, text) for key, text in writes.items() if text is not None]
-    deleted = [key for key, text in writes.items() if text is None]
-    commands = ("DEL", *deleted, *sorted(claims)), ("MSET", *chain.from_iterable(pairs))
-    return pack_conditional(conditions, [command for command in commands if command[1:]])
+    replaced = [claim_on(key) for key in keys if seen.get(key, "") is not None]
+    foreign = [name for name in replaced if name not in claims and name not in ignored]
+    conditions += _absent(missing + foreign)
+    if len(keys) == len(writes):
+        commands = [*_merged(writes)]
+    else:
+        # Several calls write one key, and watchers must see each of its values.
+        commands = stepwise([*map(_command, writes)])
+    return pack_conditional(conditions, commands + [("DEL", *sorted(claims))] * bool(claims))
+
+
+def _command(write: Write) -> Command:
+    if write.text is None:
+        return "DEL", write.key
+    expiry = () if write.milliseconds is None else ("PX", write.milliseconds)
+    return "SET", write.key, write.text, *expiry
+
+
+def _merged(writes: Sequence[Write]) -> Iterator[Command]:
+    """Yield few commands that make *writes* in their order."""
+    for (is_deleted, expiry), alike in groupby(writes, lambda w: (w.text is None, w.milliseconds)):
+        commands = map(_command, alike)
+        if expiry is None:
+            words = chain.from_iterable(command[1:] for command in commands)
+            yield "DEL" if is_deleted else "MSET", *words
+        else:
+            yield from commands
 
 
 def claim(names: Collection[str], seconds: float) -> Command:
@@ -78,6 +116,14 @@ def claim(names: Collection[str], seconds: float) -> Command:
     for name in names:
         commands += ("SADD", name, "1"), ("PEXPIRE", name, milliseconds(seconds))
     return pack_conditional(_absent(names), commands)
+
+
+async def false_claims(send: Send, keys: Collection[str]) -> set[str]:
+    """Return the names of those claims on *keys* that exist, but are not sets that expire."""
+    names = [*map(claim_on, keys)]
+    results = await _results_of(send, [(read, name) for name in names for read in ("TYPE", "PTTL")])
+    states = zip(names, results[::2], results[1::2], strict=True)
+    return {name for name, kind, left in states if kind not in ("none", "set") or left == NO_END}
 
 
 def claim_on(key: str) -> str:

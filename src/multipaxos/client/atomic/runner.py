@@ -10,9 +10,10 @@ from functools import partial, wraps
 from random import Random
 from typing import Any
 
+from multipaxos.chain.links import Chosen
 from multipaxos.client.atomic import requests
-from multipaxos.client.atomic.call import NOT_PLAIN, Call, copier_of
-from multipaxos.client.atomic.run import Run, Snapshot, Texts, current_run
+from multipaxos.client.atomic.call import LOSSES_TO_CLAIM, NOT_PLAIN, Call, copier_of
+from multipaxos.client.atomic.run import Run, Snapshot, Texts, Write, current_run
 from multipaxos.client.calls import SECONDS_MIN, result_of
 from multipaxos.client.errors import (
     ClientError,
@@ -21,7 +22,9 @@ from multipaxos.client.errors import (
     RefusedError,
     UnknownOutcomeError,
 )
+from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Command
+from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
 
@@ -45,7 +48,7 @@ class Batch:
 
     calls: list[Call] = field(default_factory=list)
     seen: Texts = field(default_factory=dict)
-    writes: Texts = field(default_factory=dict)
+    writes: list[Write] = field(default_factory=list)
 
 
 class Runner(ABC):
@@ -65,7 +68,7 @@ class Runner(ABC):
     def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return *function* as an atomic function."""
         kinds = inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction
-        if any(is_kind(function) for is_kind in kinds):
+        if any(is_kind(function) for is_kind in kinds) and not self._is_atomic(function):
             raise TypeError(NOT_PLAIN)
 
         @wraps(function)
@@ -75,6 +78,10 @@ class Runner(ABC):
             return self._call(partial(self._begin, function, arguments, options))
 
         return atomic
+
+    def _is_atomic(self, function: Callable[..., Any]) -> bool:  # noqa: ARG002 - for the subclass
+        """Tell whether *function* only looks like a coroutine function, since it is atomic."""
+        return False
 
     @abstractmethod
     def _call(self, begin: Callable[[], Call]) -> Any:
@@ -142,6 +149,17 @@ class Runner(ABC):
                     await send(("DEL", *sorted(claims)))
             if is_committed or not batch.calls:
                 return
+        await self._pause(calls, send)
+
+    async def _pause(self, calls: Sequence[Call], send: requests.Send) -> None:
+        """Wait after a lost race, and check that the claims in the way of *calls* are real."""
+        losers = [call for call in calls if call.keys_to_claim or call.losses >= LOSSES_TO_CLAIM]
+        keys = {write.key for call in losers for write in call.writes}
+        if keys := keys.union(*(call.keys_to_claim for call in losers)):
+            with suppress(RefusedError, CommandError):  # The user may lack the right to look.
+                found = await requests.false_claims(send, sorted(keys))
+                for call in losers:
+                    call.false_claims = found
         seconds = max(call.attempt_seconds for call in calls)
         # Whoever claims next has waited long enough.
         seconds *= 1 if any(call.keys_to_claim for call in calls) else PAUSE_ATTEMPTS
@@ -150,7 +168,7 @@ class Runner(ABC):
     async def _claim(self, calls: Sequence[Call], send: requests.Send) -> set[str] | None:
         """Take and return the claims that *calls* need; None if another caller has one of them."""
         names = {requests.claim_on(key) for call in calls for key in call.keys_to_claim}
-        if not names:
+        if not (names := names.difference(*(call.false_claims for call in calls))):
             return names
         seconds = CLAIM_SECONDS_MIN + 2 * max(call.attempt_seconds for call in calls)
         request = requests.claim(sorted(names), min(seconds, self.store.timeout_seconds / 2))
@@ -183,17 +201,19 @@ class Runner(ABC):
     def _run_all(self, calls: Sequence[Call], snapshot: Snapshot) -> Batch:
         """Run *calls* one after the other, and finish those that need no commit."""
         batch = Batch()
+        written: Texts = {}
         # Known writers go last, so that readers need not wait for their commit.
         for call in sorted(calls, key=lambda call: bool(call.writes)):
-            run = Run(self.store, snapshot, batch.writes)
+            run = Run(self.store, snapshot, written)
             call.run(run)
             if call.is_done or not run.is_complete:
                 continue
-            seen = {key: text for key, text in run.keys.items() if key not in batch.writes}
+            seen = {key: text for key, text in run.keys.items() if key not in written}
             if call.writes or len(seen) < len(run.keys):
                 batch.calls.append(call)
                 batch.seen |= seen
-                batch.writes |= call.writes
+                batch.writes += call.writes
+                written |= {write.key: write.text for write in call.writes}
             else:
                 call.finish()
         return batch
@@ -201,17 +221,22 @@ class Runner(ABC):
     async def _commit(self, batch: Batch, claims: set[str], send: requests.Send) -> bool:
         """Make the writes of *batch* and finish its calls; return False if it has lost a race."""
         writers = [call for call in batch.calls if call.writes]
+        ignored = {name for call in writers for name in call.false_claims}
+        request = requests.commit(batch.seen, batch.writes, claims, ignored)
         for call in writers:
             call.is_committing = True
         try:
-            results = await send(requests.commit(batch.seen, batch.writes, claims))
-        except UnknownOutcomeError as error:
+            results = await send(request)
+        except BaseException as error:
+            # Only the store's own errors can promise that nothing was written. After any other
+            # interruption, such as a cancellation, these calls must never run again.
+            is_unknown = isinstance(error, UnknownOutcomeError)
+            said = str(error) if is_unknown else f"the commit was interrupted by {error!r}"
             for call in writers:
-                call.finish(copy(error))
-            raise
-        except ClientError:
-            for call in writers:
-                call.is_committing = False
+                if isinstance(error, MultipaxosError) and not is_unknown:
+                    call.is_committing = False
+                else:
+                    call.finish(UnknownOutcomeError(said))
             raise
         for call in batch.calls:
             call.is_committing = False
@@ -223,7 +248,9 @@ class Runner(ABC):
 
     async def _send(self, deadline: float, command: Command) -> Any:
         seconds = max(deadline - self._now(), SECONDS_MIN)
-        return result_of(await self.store._execute(command, seconds))  # noqa: SLF001 - part of it
+        outcome = await self.store._execute(command, seconds)  # noqa: SLF001 - part of the store
+        is_lost = isinstance(outcome, Chosen) and outcome.result == TOO_LARGE
+        return TOO_LARGE if is_lost else result_of(outcome)
 
     def _still_open(self, calls: Sequence[Call]) -> list[Call]:
         """End those *calls* whose time is up, and return the ones that have not ended."""

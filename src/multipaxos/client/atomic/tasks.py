@@ -2,7 +2,10 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from typing import Any
+from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper, wraps
+from itertools import islice
+from types import MethodType
+from typing import Any, Self
 
 from typing_extensions import override
 
@@ -11,6 +14,40 @@ from multipaxos.client.atomic.runner import Runner
 
 CALLS_MAX = 128
 """The most calls in one commit. Their runs block the event loop, and a lost race repeats them."""
+
+_FUNCTION_ATTRIBUTES = "__code__", "__defaults__", "__kwdefaults__"
+
+
+class _AtomicFunction(partial[Any]):
+    """
+    An atomic function that ``inspect`` and web frameworks take for a coroutine function.
+
+    A real one would not do, since a nested call must run at once. But they all look through a
+    partial, and find a coroutine function in this one.
+    """
+
+    _atomic: Callable[..., Any]
+
+    @classmethod
+    def of(cls, atomic: Callable[..., Any]) -> Self:
+        """Wrap *atomic*, which returns a coroutine unless the call is nested."""
+
+        @wraps(atomic)
+        async def awaited(*arguments: Any, **options: Any) -> Any:
+            return await atomic(*arguments, **options)
+
+        function = cls(awaited)
+        # With a function's attributes, it is also recognized within a bound method.
+        update_wrapper(function, awaited, (*WRAPPER_ASSIGNMENTS, *_FUNCTION_ATTRIBUTES))
+        function._atomic = atomic
+        return function
+
+    @override
+    def __call__(self, /, *arguments: Any, **options: Any) -> Any:
+        return self._atomic(*arguments, **options)
+
+    def __get__(self, instance: object, _owner: object = None) -> Callable[..., Any]:
+        return self if instance is None else MethodType(self, instance)
 
 
 class TaskRunner(Runner):
@@ -23,19 +60,28 @@ class TaskRunner(Runner):
     @override
     def after_fork(self) -> None:
         super().after_fork()
-        self._calls: list[Call] = []
+        self._calls: dict[Call, None] = {}
+        """The calls that are left to the worker, oldest first."""
         self._worker: Any = None
 
     @override
+    def wrap(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        return _AtomicFunction.of(super().wrap(function))
+
+    @override
+    def _is_atomic(self, function: Callable[..., Any]) -> bool:
+        while not isinstance(function, _AtomicFunction):
+            if not isinstance(function, partial | MethodType):
+                return False
+            function = function.func if isinstance(function, partial) else function.__func__
+        return True
+
+    @override
     async def _call(self, begin: Callable[[], Call]) -> Any:
-        signal, call = self._new_signal(), begin()
+        call = begin()
         try:
             if not (call.is_done or call.prefixes):
-                call.wake = signal.set
-                self._calls.append(call)
-                if self._worker is None or self._worker.done():
-                    self._worker = self._start(self._work)
-                await self._wait(signal, call.deadline - self._now())
+                await self._leave_to_worker(call)
             # A call that lists a dict goes on alone. Its read is slow, and the commit of others
             # could not check that no key was added.
             while call.prefixes and not call.is_done:
@@ -44,19 +90,34 @@ class TaskRunner(Runner):
             call.give_up()
         return call.result()
 
+    async def _leave_to_worker(self, call: Call) -> None:
+        """Wait until *call* has ended, its time is up, or the worker has handed it back."""
+        self._calls[call] = None
+        while call in self._calls and not call.is_done and self._now() < call.deadline:
+            signal = self._new_signal()
+            call.wake = signal.set
+            if self._worker is None or self._worker.done():
+                self._worker = self._start(self._work)
+            await self._wait(signal, call.deadline - self._now())
+
     async def _work(self) -> None:
-        while calls := self._calls[:CALLS_MAX]:
+        while calls := [*islice(self._calls, CALLS_MAX)]:
             # The calls that keep losing must not hold up those that use other keys.
             contested = {key for call in calls for key in call.keys_to_claim}
             quiet = [call for call in calls if contested.isdisjoint(call.keys)]
             racing = [call for call in calls if not contested.isdisjoint(call.keys)]
             await self._attempt(quiet)
             await self._attempt(racing)
-            self._calls[: len(calls)] = [one for one in calls if not (one.is_done or one.prefixes)]
             for call in calls:
-                if call.prefixes:
+                if call.is_done or call.prefixes:
+                    del self._calls[call]
                     call.wake()
             await self._sleep(0)  # The callers that have their answers may call again.
+
+    def _wake_callers(self, _worker: object) -> None:
+        """Let the callers that still wait start another worker, as after a cancellation."""
+        for call in self._calls:
+            call.wake()
 
     @override
     async def _sleep(self, seconds: float) -> None:
@@ -75,4 +136,6 @@ class TaskRunner(Runner):
 
     def _start(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Any:
         """Start *work*, and return an object whose method ``done`` tells whether it has ended."""
-        return asyncio.create_task(work())
+        task = asyncio.create_task(work())
+        task.add_done_callback(self._wake_callers)
+        return task

@@ -39,6 +39,7 @@ from multipaxos.machines.pipelines import (
     commands_of,
     each_in,
     is_bounded,
+    is_stepwise,
     knows_effects,
     knows_fingerprints,
     knows_transactions,
@@ -52,6 +53,7 @@ from multipaxos.machines.state_machine import (
     Result,
     State,
     StateMachine,
+    changes_of,
 )
 
 _UNCHANGED = (
@@ -247,10 +249,12 @@ class Pipelined(StateMachine):
 
     @override
     def changes(self, before: State, after: State, command: Command) -> tuple[Change, ...]:
-        """Return what *command* changed; a key that a pipeline changed twice appears once."""
+        """Return what *command* changed; a key that changed twice usually appears only once."""
         if command[0] not in self._names:
             return self.machine.changes(before, after, command)
         machine, commands = self.machine, commands_of(command)
+        if after is not before and is_stepwise(commands, machine):
+            return changes_of(commands, before, machine)
         # Commands that name no keys are compared only once for each name and database, so that a
         # thousand FLUSHDBs cost no more than one.
         distinct = {

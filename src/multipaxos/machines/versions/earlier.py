@@ -110,6 +110,10 @@ _IN_EIGHTH = f"""{_IN_SEVENTH} PRESENT GETBIT SETBIT BITCOUNT BITPOS BITOP PFADD
 
 # To begin a new version, add a call of _before() here for the version that was the newest so far.
 
+# --------------------------------------------------------------------------------------- version 10
+
+TENTH = _before(_IN_EIGHTH, TODAY)
+
 # ---------------------------------------------------------------------------------------- version 9
 
 NINTH = _before(_IN_EIGHTH, FLUSHES_VALKEYS)

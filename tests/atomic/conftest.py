@@ -1,0 +1,25 @@
+"""A blocking store on three servers that fail as they are told."""
+
+from collections.abc import Iterator
+
+import pytest
+from tests.client.cluster import A, B, C, SocketCluster
+from tests.client.test_coalescing import ADDRESSES
+
+from multipaxos import Value, connect
+from multipaxos.machines.dictionary import Dictionary
+
+
+@pytest.fixture
+def cluster() -> Iterator[SocketCluster]:
+    """Three servers with a dictionary."""
+    cluster = SocketCluster(A, B, C, machine=Dictionary())
+    yield cluster
+    cluster.end()
+
+
+@pytest.fixture
+def store(cluster: SocketCluster) -> Iterator[Value]:
+    """Yield a blocking store of the cluster."""
+    with connect(ADDRESSES, open_socket=cluster.connect, timeout_seconds=200) as store:
+        yield store

@@ -1,0 +1,272 @@
+"""What a typed dict checks in its values: that they come back, and pydantic's rules."""
+
+import warnings
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Annotated, Any, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+from pydantic import AliasChoices, AliasPath, BaseModel, Field, PrivateAttr, SecretStr
+
+from multipaxos import ReplicatedDict, Value
+
+T = TypeVar("T")
+
+
+class Login(BaseModel):
+    """No two instances are equal."""
+
+    token: SecretStr
+    _made_at: object = PrivateAttr(default_factory=object)
+
+
+@dataclass(eq=False)
+class Unequal:
+    """It is equal only to itself."""
+
+    value: Any
+
+
+@dataclass
+class Agreeable:
+    """Its comparison ignores its field."""
+
+    value: Any = field(compare=False)
+
+
+@dataclass
+class Hostile:
+    """It cannot be compared."""
+
+    value: Any
+
+    def __eq__(self, _: object) -> bool:
+        raise RuntimeError
+
+    __hash__ = None  # type: ignore[assignment]
+
+
+@pytest.mark.parametrize("kind", [Unequal, Agreeable, Hostile])
+def test_values_are_compared_by_their_fields(store: Value, kind: Any) -> None:
+    """A sound value gets no warning, and a tuple in a field without a type gets one."""
+    values = ReplicatedDict(store, type=kind)
+
+    values["k"] = kind([1, {"a": 2.5}])
+    store.atomic(lambda: values["k"].value[0])()
+    with pytest.warns(UserWarning, match="another value"):
+        values["k"] = kind((1, 2))
+    with pytest.warns(UserWarning, match="is lost"):
+        store.atomic(lambda: setattr(values["k"], "value", (1, 2)))()
+
+
+def test_a_secret_is_noticed_in_a_model_that_is_never_equal(store: Value) -> None:
+    """It is not stored as asterisks."""
+    with pytest.raises(ValueError, match="has a secret"):
+        ReplicatedDict(store, type=list[Login])["k"] = [Login(token="t0k3n")]
+
+    assert store.size() == 0
+
+
+@dataclass(frozen=True, eq=False)
+class Tag:
+    """A member of a set that is hashed by its identity."""
+
+    name: str
+
+
+class Box(BaseModel, Generic[T], extra="allow", ser_json_inf_nan="constants"):
+    """A generic model."""
+
+    item: T
+
+
+@pytest.mark.parametrize(
+    "kind, value",
+    [
+        (set[Tag], {Tag("a"), Tag("b"), Tag("c")}),
+        (frozenset[float], {9, 10, 2.5}),
+        (bytearray, bytearray(b"a")),
+        (Box[int], Box(item=1, more=[2])),
+        (Annotated[Box[float], Field()], Box[float](item=float("nan"))),
+        (Box[pydantic.HttpUrl], Box(item=pydantic.HttpUrl("https://example.org/a"))),
+        (dict[int, datetime], {1: datetime(2031, 1, 5, tzinfo=UTC)}),
+    ],
+)
+def test_a_value_that_comes_back_gets_no_warning(store: Value, kind: Any, value: Any) -> None:
+    """Nor does reading it."""
+    values = ReplicatedDict(store, type=kind)
+
+    with warnings.catch_warnings(action="error"):
+        values["k"] = value
+        store.atomic(values.get)("k")
+
+
+def test_a_value_too_deep_to_compare_gets_a_warning(store: Value) -> None:
+    """The check does not pass in silence."""
+
+    class Cyclic:
+        def __init__(self) -> None:
+            self.itself = self
+
+    class Holder(BaseModel, arbitrary_types_allowed=True):
+        cyclic: Cyclic = Field(default_factory=Cyclic, exclude=True)
+
+    with pytest.warns(UserWarning, match="too deeply to be checked"):
+        ReplicatedDict(store, type=Holder)["k"] = Holder()
+
+
+# -- pydantic's rules ------------------------------------------------------------------------------
+
+Count = Annotated[int, Field(ge=0)]
+Pieces = NewType("Pieces", Count)
+
+
+@pydantic.dataclasses.dataclass(frozen=True, config={"strict": True})
+class Stock:
+    """A dataclass with a rule, an alias and a default that only pydantic knows."""
+
+    pieces: int = Field(ge=0, alias="Pieces")
+    unit: str = Field("piece")
+
+
+@dataclass
+class Plain(Generic[T]):
+    """A plain dataclass."""
+
+    item: T
+
+
+class Row(TypedDict):
+    """A typed dict with a rule."""
+
+    count: NotRequired[Count]
+
+
+class Pair(NamedTuple):
+    """A named tuple with a rule."""
+
+    name: str
+    count: Count  # type: ignore[assignment]
+
+
+class Record(msgspec.Struct, frozen=True, rename="upper"):
+    """A struct with a rule."""
+
+    count: Count
+
+
+@attrs.define
+class Attributes:
+    """An attrs class with a rule."""
+
+    count: Count
+
+
+@dataclass
+class Tree:
+    """A recursive class with a rule."""
+
+    count: Count
+    children: list["Tree"] = field(default_factory=list)
+
+
+@pytest.mark.parametrize(
+    "kind, text",
+    [
+        (Count, "7"),
+        (Stock, '{"pieces":7}'),
+        (Stock | None, '{"pieces":7}'),
+        (dict[str, list[Stock]], '{"a":[{"pieces":7}]}'),
+        (dict[Count, str], '{"7":""}'),
+        (tuple[str, Count], '["",7]'),
+        (tuple[Count, ...], "[1,2,7]"),
+        (set[Count] | str, "[7]"),
+        (Pieces, "7"),
+        (Row | None, '{"count":7}'),
+        (Pair, '["",7]'),
+        (Record, '{"COUNT":7}'),
+        (Attributes, '{"count":7}'),
+        (Tree, '{"count":1,"children":[{"count":7}]}'),
+        (Plain[Plain[Count]], '{"item":{"item":7}}'),
+        (Box[Count], '{"item":7}'),
+    ],
+)
+def test_rules_apply_in_the_fields_of_a_plain_class(store: Value, kind: Any, text: str) -> None:
+    """The JSON stays as release 0.9.0 has written it: bytes in base64, and no aliases."""
+    outer = msgspec.defstruct("Outer", [("photo", bytes), ("inner", kind)])
+    values = ReplicatedDict(store, "", type=outer)
+    store.set("good", good := f'{{"photo":"/w==","inner":{text}}}')
+    store.set("bad", good.replace("7", "-7"))
+
+    values["copy"] = values["good"]
+
+    assert values["copy"].photo == b"\xff"
+    with pytest.raises(ValueError, match=r"(?s)'bad' does not fit.*greater than or equal to 0"):
+        values["bad"]
+
+
+def test_a_change_in_place_cannot_break_a_nested_rule(store: Value) -> None:
+    """The error names the field. A validator that converts takes effect too."""
+
+    @dataclass
+    class Article:
+        stock: Stock
+        name: Annotated[str, pydantic.AfterValidator(str.lower)]
+
+    articles = ReplicatedDict(store, "", type=Article)
+    store.set("lamp", '{"stock":{"pieces":1},"name":"LAMP"}')
+
+    with pytest.raises(ValueError, match=r"(?s)stock: .*greater than"):
+        store.atomic(lambda: object.__setattr__(articles["lamp"].stock, "pieces", -5))()
+
+    assert articles["lamp"] == Article(Stock(Pieces=1), "lamp")
+
+
+class Aliased(BaseModel):
+    """Fields with an alias in one direction, and in both."""
+
+    sent: str = Field(serialization_alias="Sent")
+    received: str = Field(validation_alias="Received")
+    both: str = Field(validation_alias="In", serialization_alias="Out")
+    path: str = Field(validation_alias=AliasPath("names", 0))
+    usual: str = Field(alias="Usual")
+
+
+ALIASED = Aliased.model_validate(
+    {"sent": "a", "Received": "b", "In": "c", "names": ["d"], "Usual": "e"}
+)
+
+
+@pytest.mark.parametrize(
+    "kind, value",
+    [
+        (Aliased, ALIASED),
+        (Box[list[Aliased]], Box[list[Aliased]](item=[ALIASED])),
+        (Aliased | Login, ALIASED),
+        (tuple[Aliased, Count], (ALIASED, 1)),
+    ],
+)
+def test_a_model_with_one_way_aliases_comes_back(store: Value, kind: Any, value: Any) -> None:
+    """That holds at any depth."""
+    values = ReplicatedDict(store, type=kind)
+
+    values["k"] = value
+    values["k"] = value
+
+    assert values["k"] == value
+
+
+def test_what_could_be_stored_before_keeps_its_json(store: Value) -> None:
+    """Release 0.9.0 has written this text, and must be able to read it."""
+
+    class Old(BaseModel):
+        usual: str = Field(alias="Usual")
+        either: str = Field(validation_alias=AliasChoices("a", "b"), serialization_alias="b")
+        unused: Aliased | None = None
+
+    ReplicatedDict(store, "", type=Old)["k"] = Old.model_validate({"Usual": "x", "a": "y"})
+
+    assert store.get("k") == '{"Usual":"x","b":"y","unused":null}'
