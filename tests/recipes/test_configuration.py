@@ -1,5 +1,6 @@
 """What a Configuration shows of the values that others have stored."""
 
+from dataclasses import dataclass
 from queue import SimpleQueue
 from typing import Any
 
@@ -40,3 +41,38 @@ def test_a_view_of_texts_warns_of_the_text_false(
         assert view["dark"] == view.get("dark") == "false"
 
     assert caplog.text.count("json=True") == warnings
+
+
+@dataclass
+class Plan:
+    """A value of a typed view."""
+
+    price: int
+    features: list[str]
+
+
+def test_a_typed_view_gives_each_reader_its_own_object(store: Value) -> None:
+    """So does *on_change*. A value that does not fit spoils only itself."""
+    plans = ReplicatedDict(store, "plans/", type=Plan)
+    plans["free"] = Plan(0, [])
+    seen: SimpleQueue[Any] = SimpleQueue()
+
+    with Configuration(store, "plans/", type=Plan, on_change=lambda *c: seen.put(c)) as view:
+        store.set("plans/odd", '{"price":"high"}')
+        plans["pro"] = Plan(9, ["export"])
+        del plans["free"]
+
+        change = seen.get()
+        assert (change, seen.get()) == (("pro", Plan(9, ["export"])), ("free", None))
+        change[1].features.clear()
+        view["pro"].features.clear()
+
+    assert view["pro"] == Plan(9, ["export"])
+    with pytest.raises(ValueError, match="'plans/odd' does not fit Plan"):
+        view["odd"]
+
+
+def test_a_typed_view_cannot_hold_texts(store: Value) -> None:
+    """The two options contradict each other."""
+    with pytest.raises(ValueError, match="leave out json=False"):
+        Configuration(store, "plans/", type=Plan, json=False)

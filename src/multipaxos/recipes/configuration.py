@@ -11,11 +11,12 @@ True
 import os
 import threading
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
-from typing import Any, Self
+from typing import Any, Generic, Self, overload
 
-from typing_extensions import override
+from typing_extensions import TypeVar, override
 
-from multipaxos.client.codecs.plain import from_json
+from multipaxos.client.codecs.plain import Codec
+from multipaxos.client.codecs.typed import TypedCodec
 from multipaxos.client.errors import ClosedError
 from multipaxos.client.shell import finish
 from multipaxos.client.watching import Change
@@ -23,6 +24,8 @@ from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.calls import Call, Job, log
 from multipaxos.recipes.leases import logging_errors
 from multipaxos.recipes.recipe import Recipe, Source
+
+V = TypeVar("V", default=Any)
 
 READ_TOGETHER = 1000
 """The most keys that one request reads."""
@@ -42,10 +45,31 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_restart_all)
 
 
-class BaseConfiguration(Recipe, Mapping[str, Any]):
+class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
     """The values of all keys that start with *prefix*, indexed by the rest of the key."""
 
     is_paced = False
+
+    @overload
+    def __init__(
+        self,
+        value: Source,
+        prefix: str,
+        *,
+        on_change: Callable[[str, V | None], object] = ...,
+        type: type[V],
+    ) -> None: ...
+
+    @overload
+    def __init__(
+        self,
+        value: Source,
+        prefix: str,
+        *,
+        on_change: Callable[[str, Any], object] = ...,
+        json: bool | None = ...,
+        type: object = ...,
+    ) -> None: ...
 
     def __init__(
         self,
@@ -54,17 +78,22 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
         *,
         on_change: Callable[[str, Any], object] = lambda _name, _value: None,
         json: bool | None = None,
+        type: object = None,  # noqa: A002 - as in ReplicatedDict
     ) -> None:
         """
         Follow the settings; *on_change* is called with each name and its value, None if deleted.
 
-        The values are texts, or with *json* what a ReplicatedDict has stored.
+        The values are texts, or with *json* what a ReplicatedDict has stored. With *type*, they are
+        objects of that type, as in a ReplicatedDict. Each read returns a new object.
         """
         super().__init__(value)
         if not isinstance(prefix, str):
             raise TypeError(f"prefix must be a text, not {prefix!r}")
+        if type is not None and json is False:
+            raise ValueError("values of a type are stored as JSON: leave out json=False")
         self._prefix = prefix
-        self._is_json = json
+        self._codec = TypedCodec(type) if type is not None else Codec() if json else None
+        self._warns_of_json = json is None and type is None
         self._on_change = on_change
         self._texts: dict[str, str] = {}
         """The values. The dict is replaced but never mutated."""
@@ -88,8 +117,9 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
             finish(self._open())
 
     @override
-    def __getitem__(self, name: str) -> Any:
-        return self._decode(name, self._current()[name])
+    def __getitem__(self, name: str) -> V:
+        value: V = self._decode(name, self._current()[name])
+        return value
 
     @override
     def __contains__(self, name: object) -> bool:
@@ -103,17 +133,17 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
     def __len__(self) -> int:
         return len(self._current())
 
-    def copy(self) -> dict[str, Any]:
+    def copy(self) -> dict[str, V]:
         """Return an ordinary dict of the settings, as they are now."""
         return {name: self._decode(name, text) for name, text in self._current().items()}
 
     @override
-    def items(self) -> ItemsView[str, Any]:
+    def items(self) -> ItemsView[str, V]:
         """Return the settings as they are now; a change does not disturb a loop over them."""
         return self.copy().items()
 
     @override
-    def values(self) -> ValuesView[Any]:
+    def values(self) -> ValuesView[V]:
         """Return the values as they are now."""
         return self.copy().values()
 
@@ -128,15 +158,17 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
         return self._texts
 
     def _decode(self, name: str, text: str | None) -> Any:
-        if self._is_json is None and text in FALSE_IN_JSON:
-            self._is_json = False
+        if self._warns_of_json and text in FALSE_IN_JSON:
+            self._warns_of_json = False
             log.warning(
                 "the setting %r is the text %r, which Python takes for true: give the "
                 "Configuration json=True, or json=False if you mean texts",
                 name,
                 text,
             )
-        return from_json(self._prefix + name, text) if self._is_json and text is not None else text
+        if self._codec is None or text is None:
+            return text
+        return self._codec.decode(self._prefix + name, text)
 
     async def _open(self) -> None:
         with self._call() as call:
@@ -210,7 +242,7 @@ class BaseConfiguration(Recipe, Mapping[str, Any]):
         self._follower = None
 
 
-class Configuration(BaseConfiguration):
+class Configuration(BaseConfiguration[V]):
     """
     A live view of all keys that start with *prefix*, indexed by the rest of the key.
 
@@ -240,7 +272,7 @@ class Configuration(BaseConfiguration):
         self._start()
 
 
-class AsyncConfiguration(BaseConfiguration):
+class AsyncConfiguration(BaseConfiguration[V]):
     """:class:`Configuration` for asyncio. It is live inside ``async with``."""
 
     is_async = True
