@@ -93,14 +93,13 @@ def test_the_part_of_a_state_that_cannot_be_kept_is_told() -> None:
     assert told[0].endswith("because of this list in it")
 
 
-@pytest.mark.parametrize("error", [MemoryError, RecursionError])
 def test_a_memory_error_stops_the_server_instead_of_becoming_a_result(
-    error: type[Exception], monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Servers must not disagree on a result because one of them lacks memory: that one stops."""
-    monkeypatch.setattr(Divider, "error", error)
+    monkeypatch.setattr(Divider, "error", MemoryError)
 
-    with pytest.raises(error):
+    with pytest.raises(MemoryError):
         apply_safely(GuardedMachine(Divider()), 100, ("BY", "1"))
 
 
@@ -363,18 +362,17 @@ def test_a_guarded_machine_does_what_the_machine_does() -> None:
     assert guarded.is_read(("GET", "k"))
 
 
-@pytest.mark.parametrize("error", [MemoryError, RecursionError])
 def test_a_memory_error_in_another_method_also_stops_the_server(
-    error: type[Exception], monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It stops that server, and no other."""
 
     def fail(*_: object) -> None:
-        raise error
+        raise MemoryError
 
     monkeypatch.setattr(Divider, "summary", fail)
 
-    with pytest.raises(error):
+    with pytest.raises(MemoryError):
         GuardedMachine(Divider()).summary(1)
 
 

@@ -313,8 +313,13 @@ def test_a_key_cannot_be_watched_without_changes() -> None:
         ("Peeking", True, "SHOW of the state machine seats has reads=True"),
     ],
 )
-def test_the_simulator_says_what_it_has_not_tested(words: str, said: str, *, fails: bool) -> None:
+def test_the_simulator_says_what_it_has_not_tested(
+    words: str, said: str, monkeypatch: pytest.MonkeyPatch, *, fails: bool
+) -> None:
     """Examples close the gap, and a read that changes the state fails."""
+    # Each of those processes would import this file, and with it the whole server.
+    monkeypatch.setattr("multipaxos.instruments.cli.simulate_run.first_difference", lambda *_: None)
+
     result = CliRunner().invoke(
         simulate, f"--seed 1 --seconds 3 --state-machine {__name__}:{words}"
     )

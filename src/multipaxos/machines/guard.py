@@ -19,6 +19,7 @@ from immutables import Map
 from typing_extensions import override
 
 from multipaxos.machines.changed_keys import unshared
+from multipaxos.machines.fresh_stack import with_enough_stack
 from multipaxos.machines.json_values import is_same
 from multipaxos.machines.state_machine import (
     RESULT_DEPTH_MAX,
@@ -84,7 +85,7 @@ class GuardedMachine(StateMachine):
     def upgraded(self, state: State) -> State:
         """Convert *state* to this version; ValueError if the result cannot be saved."""
         try:
-            upgraded = self.machine.upgraded(state)
+            upgraded = with_enough_stack(self.machine.upgraded, state)
             if not is_state(upgraded):
                 raise ValueError(f"the upgraded state of {self.kind} cannot be saved")  # noqa: TRY301
         except (Exception, SystemExit) as error:
@@ -107,8 +108,8 @@ class GuardedMachine(StateMachine):
         *state* has passed the same checks, so it is immutable, and only the changes need checking.
         """
         try:
-            returned: object = self.machine.apply(state, command)
-        except (MemoryError, RecursionError):
+            returned: object = with_enough_stack(self.machine.apply, state, command)
+        except MemoryError:
             raise
         except (Exception, SystemExit) as error:  # noqa: BLE001 - whatever it may raise
             self._report(error)
@@ -192,9 +193,9 @@ class GuardedMachine(StateMachine):
         self, ask: Callable[[], T], *, is_good: Callable[[object], bool], otherwise: T
     ) -> T:
         try:
-            found = ask()
+            found = with_enough_stack(ask)
             return found if is_good(found) else otherwise
-        except (MemoryError, RecursionError):
+        except MemoryError:
             raise
         except Exception as error:  # noqa: BLE001 - a user's machine may raise anything
             self._report(error)

@@ -29,7 +29,7 @@ from multipaxos.instruments.bugs import Bug
 from multipaxos.instruments.bugs.seeds import FIRST_SEEDS
 from multipaxos.instruments.cli.options import bug_named, bug_option
 from multipaxos.instruments.cli.page import Page
-from multipaxos.instruments.cli.simulate_run import simulate_one
+from multipaxos.instruments.cli.simulate_run import compare_processes, simulate_one
 from multipaxos.instruments.simulation.campaigns.campaign import (
     COMBINATIONS,
     FREE,
@@ -210,7 +210,7 @@ def simulate(**options: Any) -> None:
     plan = _run_plan(_given_or_drawn(options["seed"]), bug, options)
     if plan.wants_redis_clients:
         _say_if_no_redis_clients()
-    sys.exit(simulate_one(Page(), plan, options["trace"]))
+    sys.exit(simulate_one(Page(), plan, options["trace"]) or compare_processes(Page(), plan))
 
 
 def _say_if_no_redis_clients() -> None:
@@ -236,7 +236,8 @@ def _simulate_campaign(bug: Bug | None, options: dict[str, Any]) -> int:
     if plan.adds_redis_clients or plan.pattern.wants_redis_clients:
         _say_if_no_redis_clients()
     jobs = options["jobs"] or _processors()
-    return simulate_many(Page(), plan, jobs=jobs, dask=options["dask"], folder=folder)
+    code = simulate_many(Page(), plan, jobs=jobs, dask=options["dask"], folder=folder)
+    return code or compare_processes(Page(), plan.pattern)
 
 
 def _simulate_recipes(options: dict[str, Any]) -> int:

@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
+from subprocess import CalledProcessError
 
 from rich.text import Text
 
@@ -20,6 +21,7 @@ from multipaxos.instruments.invariants.names import (
 from multipaxos.instruments.invariants.violation import InvariantViolation
 from multipaxos.instruments.simulation.campaigns.shrink import ATTEMPTS_MAX, Shrinking
 from multipaxos.instruments.simulation.garbage import collecting_seldom
+from multipaxos.instruments.simulation.hash_seeds import HASH_SEEDS, first_difference
 from multipaxos.instruments.simulation.nemesis.focus import FOCUSES
 from multipaxos.instruments.simulation.plan import RunPlan, render_numbers
 from multipaxos.instruments.simulation.random_run import RunResult
@@ -146,6 +148,31 @@ def tell_untried(page: Page, plan: RunPlan, commands: Iterable[Command]) -> None
             )
     if plan.machine.version > 1:
         page.say("Not tested: `upgraded`. Call it on real states in your own tests.", style=AMBER)
+
+
+def compare_processes(page: Page, plan: RunPlan) -> int:
+    """Check that a user's state machine does the same in every process; return the exit code."""
+    if plan.machine.is_built_in:
+        return 0
+    try:
+        found = first_difference(plan.state, plan.seed)
+    except CalledProcessError as error:
+        page.say("The state machine could not be run in another process:", style=f"bold {RED}")
+        page.console.print(Text(error.stderr.decode(errors="replace")), soft_wrap=True)
+        return EXIT_FAILED
+    if found is None:
+        page.label("hash seeds", f"the machine does the same under {len(HASH_SEEDS)} of them")
+        return 0
+    page.say()
+    page.say("But real servers would disagree: processes differ.", style=f"bold {RED}")
+    page.label("command", " ".join(found.command) or "none yet, in `initial`")
+    values = (f"{getattr(one, found.aspect)!r:.200}" for one in found.observations)
+    page.label(found.aspect, "it differs" if found.aspect == "state" else " or ".join(values))
+    page.say(
+        "The order of a Map or a set differs from process to process, and so does hash(). Go "
+        "through sorted(state), or use min(), and use no clock and no randomness."
+    )
+    return EXIT_FAILED
 
 
 def tell_machine_error(page: Page, traceback: str | None) -> None:

@@ -1,0 +1,104 @@
+"""A user's machine that overflows the stack fails one command, and alike on every server."""
+
+import json
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any, ClassVar
+
+import pytest
+from typing_extensions import override
+
+from multipaxos.machines.guard import GuardedMachine
+from multipaxos.machines.state_machine import (
+    Command,
+    CommandForm,
+    Failure,
+    Result,
+    State,
+    StateMachine,
+)
+
+OVERFLOW = Failure("ERR the state machine fails: RecursionError")
+
+
+def descend(depth: int, then: Callable[[], Any] = int) -> Any:
+    """Call *then* with *depth* more frames on the stack."""
+    return descend(depth - 1, then) if depth else then()
+
+
+class Deep(StateMachine):
+    """Recurses as deeply as it is told, in each of its methods."""
+
+    kind = "deep"
+    forms: ClassVar = {
+        name: CommandForm(usage=f"{name} text", arguments_min=1, arguments_max=1)
+        for name in ("DESCEND", "WRAP", "PARSE")
+    }
+
+    @override
+    def initial(self) -> State:
+        return 0
+
+    @override
+    def apply(self, state: Any, command: Command) -> tuple[State, Result]:
+        name, text = command
+        try:
+            json.loads(text) if name == "PARSE" else descend(int(text))
+        except RecursionError:
+            if name == "WRAP":
+                raise ValueError("too deep") from None
+            raise
+        return state + 1, True
+
+    @override
+    def summary(self, state: Any) -> str:
+        return descend(state, lambda: "fine")
+
+    @override
+    def upgraded(self, state: Any) -> State:
+        return descend(state)
+
+
+def test_deeply_nested_json_fails_only_its_command() -> None:
+    """The server logs why."""
+    told: list[str] = []
+    machine = GuardedMachine(Deep(), told.append)
+
+    assert machine.apply(0, ("PARSE", "[" * 10**6 + "]" * 10**6)) == (0, OVERFLOW)
+    assert machine.apply(0, ("PARSE", "[]")) == (1, True)
+    assert "RecursionError" in told[0]
+
+
+@pytest.mark.parametrize("name", ["DESCEND", "WRAP"])
+def test_the_outcome_does_not_depend_on_the_depth_of_the_caller(name: str) -> None:
+    """That holds on both sides of the limit, and if the machine raises another error instead."""
+    machine, limit = GuardedMachine(Deep()), sys.getrecursionlimit()
+    commands = [(name, str(depth)) for depth in (limit // 2, *range(limit - 12, limit))]
+
+    def outcomes() -> list[bool]:
+        return [machine.apply(0, command)[1] is True for command in commands]
+
+    assert outcomes() == descend(limit - 300, outcomes)
+    assert {*outcomes()[1:]} == {True, False}
+
+
+def test_the_other_methods_get_the_same_room() -> None:
+    """If even that is too little, they fail like with any other error."""
+    machine, limit = GuardedMachine(Deep()), sys.getrecursionlimit()
+
+    assert descend(limit - 300, lambda: machine.summary(limit - 50)) == "fine"
+    assert descend(limit - 300, lambda: machine.upgraded(limit - 50)) == 0
+    assert machine.summary(limit) == "deep"
+
+
+def test_a_server_that_cannot_try_again_stops(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Other servers may get a result, so this one must not decide that the command fails."""
+
+    def refuse(_: object) -> None:
+        raise RuntimeError("can't start new thread")
+
+    monkeypatch.setattr(threading.Thread, "start", refuse)
+
+    with pytest.raises(MemoryError):
+        GuardedMachine(Deep()).apply(0, ("DESCEND", "100000"))
