@@ -1,0 +1,233 @@
+"""When a call reads, pauses, claims its keys and gives up, in virtual time."""
+
+import asyncio
+from collections.abc import Callable
+from itertools import count, pairwise
+from typing import Any
+
+import pytest
+from tests.atomic.test_calls import adder
+from tests.atomic.world import HOP_SECONDS, Fate, Store, is_commit, now, run
+
+from multipaxos import NotReachableError, RefusedError, ReplicatedDict, UnknownOutcomeError
+from multipaxos.client.atomic import requests
+from multipaxos.client.atomic.requests import claim_on
+from multipaxos.client.atomic.run import Write
+from multipaxos.machines.pipelines import parts_of
+from multipaxos.machines.state_machine import Command
+
+
+def slow_store(hop_seconds: float = HOP_SECONDS) -> Store:
+    """Return a store whose pauses are as long as they may be."""
+    store = Store()
+    store.hop_seconds = lambda: hop_seconds
+    store._runner._rng.uniform = lambda low, high: high - low  # noqa: SLF001 - its random source
+    return store
+
+
+def rival_of(store: Store, wins: int) -> Callable[[Command], Fate]:
+    """Return fates under which a plain write to ``n`` precedes each of the first *wins* commits."""
+    numbers = count(1)
+
+    def fate_of(command: Command) -> Fate:
+        if is_commit(command) and (number := next(numbers)) <= wins:
+            store.cluster.someone_does("SET", "n", str(100 * number))
+        return Fate.ANSWERED
+
+    return fate_of
+
+
+def kinds(store: Store) -> str:
+    """Return a letter for each request: read, write, claim, look at claims, or delete a claim."""
+
+    def letter(command: Command) -> str:
+        if command[0] == "TRANSACTION":
+            return "c" if "SADD" in command else "w"
+        return "d" if command[0] == "DEL" else "l" if "PTTL" in command[-1] else "r"
+
+    return "".join(letter(command) for _, command in store.requests)
+
+
+def claims(store: Store) -> list[dict[str, int]]:
+    """Return the milliseconds for which each request has claimed each key."""
+    taking = [parts_of(command).commands for _, command in store.requests if "SADD" in command]
+    return [{one[1]: int(one[2]) for one in each if one[0] == "PEXPIRE"} for each in taking]
+
+
+@pytest.mark.parametrize("hop, pause", [(0.001, 0.032), (0.01, 0.1)])
+def test_a_loser_pauses_for_some_attempts(hop: float, pause: float) -> None:
+    """The pause is at most eight times as long as the attempt, and at most 0.1 s."""
+
+    async def main() -> None:
+        store = slow_store(hop)
+        store.fate_of = rival_of(store, wins=1)
+        await asyncio.sleep(7)
+
+        assert await adder(store)("n") == 101
+
+        assert kinds(store) == "rwrw"
+        assert store.requests[2][0] - store.requests[1][0] == pytest.approx(2 * hop + pause)
+
+    run(main())
+
+
+def test_a_call_claims_the_contested_key_after_three_losses_and_all_keys_after_six() -> None:
+    """It then pauses only briefly, and gives its claim back after each attempt."""
+
+    async def main() -> None:
+        store = slow_store()
+        store.fate_of, counts = rival_of(store, wins=7), ReplicatedDict(store, "", type=int)
+        store.cluster.someone_does("SET", "quiet", "1")
+
+        await store.atomic(lambda: counts.update(n=len(counts.get_many("n", "quiet"))))()
+
+        assert kinds(store) == "rwrwrwl" + "crwdl" * 4 + "crw"
+        few, every = {claim_on("n")}, {claim_on("n"), claim_on("quiet")}
+        assert [{*each} for each in claims(store)] == [few] * 3 + [every] * 2
+        assert claims(store)[0][claim_on("n")] in (108, 109)
+        assert store.requests[7][0] - store.requests[6][0] == pytest.approx(0.006)
+        assert await store.keys() == ["n", "quiet"]
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    "hop, timeout, sent, milliseconds",
+    [(0.03, 60, "rwrwlcrw", 340), (0.02, 60, "rwrwrw", None), (0.1, 1.7, "rwrwlcrw", 850)],
+)
+def test_a_slow_call_claims_sooner(
+    hop: float, timeout: float, sent: str, milliseconds: int | None
+) -> None:
+    """It does once it has lost 0.2 s. A claim lasts two attempts, or half of the timeout."""
+
+    async def main() -> None:
+        store = slow_store(hop)
+        store.fate_of, store.timeout_seconds = rival_of(store, wins=2), 60
+
+        call = asyncio.create_task(adder(store)("n"))
+        await asyncio.sleep(hop)
+        store.timeout_seconds = timeout
+        await call
+
+        assert kinds(store) == sent
+        found = [each[claim_on("n")] for each in claims(store)]
+        assert found == ([pytest.approx(milliseconds, abs=1)] if milliseconds else [])
+
+    run(main())
+
+
+def test_a_claim_makes_others_wait_but_not_for_ever() -> None:
+    """Its holder has died. Creating a key ignores its claim."""
+
+    async def main() -> None:
+        add = adder(store := Store())
+        store.cluster.someone_does(*requests.claim([claim_on("n")], 60))
+        assert await add("n") == 1
+
+        call = asyncio.create_task(add("n"))
+        await asyncio.sleep(1)
+        assert not call.done()
+        store.cluster.someone_does("DEL", claim_on("n"))
+
+        assert await call == 2
+
+    run(main())
+
+
+def test_no_commit_is_sent_in_the_last_tenth_of_the_time() -> None:
+    """Its outcome would probably be unknown. The error counts the runs."""
+
+    async def main() -> None:
+        await asyncio.sleep(7)
+        early, late = slow_store(2.24), slow_store(2.26)
+
+        with pytest.raises(UnknownOutcomeError):
+            await adder(early)("n")
+        with pytest.raises(RefusedError, match="after 1 runs, and wrote nothing: keep it short"):
+            await adder(late)("n")
+
+        assert (kinds(early), kinds(late)) == ("rw", "r")
+
+    run(main())
+
+
+def test_a_call_keeps_trying_through_an_outage() -> None:
+    """It asks twenty times a second, and then names the cause."""
+
+    async def main() -> None:
+        store = Store()
+        store.fate_of = lambda _: Fate.UNREACHABLE
+
+        with pytest.raises(NotReachableError, match="nothing was written: nobody answers"):
+            await adder(store)("n")
+
+        gaps = [later - earlier for (earlier, _), (later, _) in pairwise(store.requests)]
+        assert gaps == pytest.approx([0.05 + HOP_SECONDS] * len(gaps))
+        assert now() == pytest.approx(4.5, abs=0.06)
+
+    run(main())
+
+
+def test_the_next_batch_reads_a_common_key_at_once() -> None:
+    """Each call needs its own key first. A call that is alone reads only what it has needed."""
+
+    async def main() -> None:
+        store = Store()
+        counts = ReplicatedDict(store, "", type=int)
+        both = store.atomic(lambda key: (key in counts, "all" in counts))
+
+        for keys in ("ab", "cd", "e"):
+            await asyncio.gather(*map(both, keys))
+
+        assert kinds(store) == "rr" + "r" + "rr"
+        assert ["all" in command[-1] for _, command in store.requests] == [0, 1, 1, 0, 1]
+
+    run(main())
+
+
+def test_a_commit_holds_at_most_128_calls() -> None:
+    """Their runs block the event loop."""
+
+    async def main() -> None:
+        add = adder(store := Store())
+
+        await asyncio.gather(*(add(str(number)) for number in range(129)))
+
+        assert [len(parts_of(one).commands[0]) // 2 for one in store.commits] == [128, 1]
+
+    run(main())
+
+
+def test_a_reader_does_not_wait_for_the_commit_of_a_known_writer() -> None:
+    """The writer has lost a race, and the reader comes during its pause."""
+
+    async def main() -> None:
+        store = slow_store()
+        store.fate_of = rival_of(store, wins=1)
+        writer = asyncio.create_task(adder(store)("n"))
+        await asyncio.sleep(10 * HOP_SECONDS)
+
+        assert await store.atomic(ReplicatedDict(store, "", type=int).get)("n") == 100
+        assert not writer.done()
+        assert await writer == 101
+
+    run(main())
+
+
+def test_a_commit_is_short() -> None:
+    """It compares long values by a hash, counts many missing keys, and merges its writes."""
+    short, long = "x" * 256, "x" * 257
+    few, many = (dict.fromkeys(map(str, range(number))) for number in (8, 9))
+    writes = [Write("a", "1"), Write("b", "2"), Write("c", None), Write("d", "4", "9")]
+
+    def conditions(seen: Any) -> list[str]:
+        return [one[0] for one in parts_of(requests.commit(seen, [], ["claim"])).conditions]
+
+    assert conditions({"a": short, "b": long, "c": f"\t{long}"}) == ["WATCHED", "EXPECT", "WATCHED"]
+    assert (conditions(few), conditions(many)) == (["WATCHED"] * 8, ["EXPECT"])
+    assert parts_of(requests.commit({}, writes, ())).commands == (
+        ("MSET", "a", "1", "b", "2"),
+        ("DEL", "c"),
+        ("SET", "d", "4", "PX", "9"),
+    )
+    assert claim_on("k" * 1024) == claim_on("k" * 1000) != claim_on("k" * 999)
