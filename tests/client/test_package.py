@@ -17,6 +17,7 @@ from multipaxos.client import (
     async_value,
     base_value,
     calls,
+    command_kinds,
     connect,
     connect_async,
     errors,
@@ -28,6 +29,7 @@ from multipaxos.client import (
 from multipaxos.client.asynchronous import Streams
 from multipaxos.client.servers import Endpoint
 from multipaxos.errors import MultipaxosError
+from multipaxos.machines import keyed
 from multipaxos.machines.dictionary import Dictionary
 
 ENDPOINTS = [("127.0.0.1", port) for port in (7001, 7002, 7003)]
@@ -46,6 +48,23 @@ def test_import_is_cheap() -> None:
         "assert 'twisted' not in sys.modules"
     )
     subprocess.run([sys.executable, "-c", program], check=True)
+
+
+@pytest.mark.slow
+def test_a_client_does_not_load_the_servers_code() -> None:
+    """Every worker and every script would pay for the commands and the protocol."""
+    program = "import sys, multipaxos.recipes; from multipaxos import connect; print(*sys.modules)"
+
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+
+    heavy = "multipaxos.machines.commands", "multipaxos.chain.links", "multipaxos.chain.messages"
+    assert [name for name in loaded if name.startswith(heavy)] == []
+
+
+def test_a_client_knows_the_kinds_of_the_declared_commands() -> None:
+    """It has a list of its own, so a new command must be added there."""
+    assert command_kinds.WALKING == keyed.WALKING
+    assert command_kinds.SLOW_OR_TAKING == keyed.HEAVY | keyed.TAKING
 
 
 def test_all_names_can_be_loaded() -> None:

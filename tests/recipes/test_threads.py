@@ -35,8 +35,8 @@ from multipaxos.recipes import (
     groups,
     lock,
     queue,
-    runners,
     session,
+    thread_runner,
 )
 
 pytestmark = CAN_FORK
@@ -144,7 +144,7 @@ def test_an_interrupted_waiter_has_left_the_line_when_its_call_raises(
         raise KeyboardInterrupt
 
     monkeypatch.setattr(Watch, "next", interrupt)
-    monkeypatch.setattr(runners, "GRACE_SECONDS", LONG)
+    monkeypatch.setattr(thread_runner, "GRACE_SECONDS", LONG)
     with Semaphore(store, key="k", permits=1, lease_seconds=LONG):
         with pytest.raises(KeyboardInterrupt):
             Semaphore(store, key="k", permits=1, lease_seconds=LONG).acquire()

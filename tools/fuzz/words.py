@@ -17,11 +17,11 @@ from multipaxos.instruments.simulation.workloads.redis.declared import (
 )
 from multipaxos.instruments.simulation.workloads.redis.usages import drawn_names
 from multipaxos.machines import pipelines
-from multipaxos.machines.commands.locks import COUNTER, WAITING
 from multipaxos.machines.declaring.syntax import DRAW, NOW
 from multipaxos.machines.declaring.usage import read_usage
 from multipaxos.machines.keyed import COMMANDS
 from multipaxos.machines.keyspace.databases import TAG, TAGS
+from multipaxos.machines.keyspace.lock_records import COUNTER, WAITING
 from multipaxos.machines.keyspace.pages import HEAD, OTHERS, PAGE, Head
 from multipaxos.machines.keyspace.revocation import ANCHORS, READERS
 from multipaxos.machines.texts import PACKED, value_of

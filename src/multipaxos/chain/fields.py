@@ -18,14 +18,13 @@ from multipaxos.chain.links import DecidedLink, Founding, Link, RequestID, Snaps
 from multipaxos.chain.proxy_sessions import (
     OF_PROXY,
 )
-from multipaxos.machines.charter import UID_LENGTH_MAX
+from multipaxos.machines.charter import UID_PATTERN
 
 INTEGER_MAX = 2**53 - 1
 """The largest integer that is safe in any JSON parser."""
 NUMBER_MAX = 10**9
 """The highest proposal number: eleven days of a thousand rounds a second on one link."""
 CLIENT_LENGTH_MAX = 40
-UID_PATTERN = rf"\A[A-Za-z0-9_-]{{1,{UID_LENGTH_MAX}}}\Z"
 CLIENT_PATTERN = rf"\A{OF_PROXY}?[A-Za-z0-9_.:-]{{1,{CLIENT_LENGTH_MAX}}}\Z"
 
 SCALARS = (bool, int, float, str)

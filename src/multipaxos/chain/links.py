@@ -1,15 +1,20 @@
 """What the chain holds, from a client's request to what a server must remember across a crash."""
+# ruff: noqa: PLC0414 - servers and their strategies import the outcomes from here
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from enum import StrEnum
 from itertools import repeat
 from operator import attrgetter, itemgetter
-from typing import Any, NamedTuple, Self, TypeAlias
-
-from typing_extensions import override
+from typing import Any, Self, TypeAlias
 
 from composable_paxos import LOWEST, AcceptorState, PeerID, ProposalID
+from multipaxos.chain.outcomes import DERIVED
+from multipaxos.chain.outcomes import Chosen as Chosen
+from multipaxos.chain.outcomes import Code as Code
+from multipaxos.chain.outcomes import Outcome as Outcome
+from multipaxos.chain.outcomes import Refused as Refused
+from multipaxos.chain.outcomes import RequestID as RequestID
+from multipaxos.chain.outcomes import Unknown as Unknown
 from multipaxos.chain.proxy_sessions import (
     ProxySessions,
 )
@@ -28,26 +33,8 @@ SHORTHAND = "renewals:"
 """The prefix of a bid in the history that stands for many. No server draws a name like it."""
 NO_VOTES = AcceptorState()
 _command_of, _name_of = attrgetter("command"), itemgetter(0)
-_DERIVED = {"derived": True}
-"""Marks a field that is never saved or sent."""
 
 # -- requests --------------------------------------------------------------------------------------
-
-
-class RequestID(NamedTuple):
-    """
-    The id of a request; a retry through any server is applied once.
-
-    *client* is unique to one run of a client; *sequence* counts its requests, sent one at a time.
-    """
-
-    client: str
-    sequence: int
-
-    @override
-    def __str__(self) -> str:
-        """Write the request as ``client/sequence``."""
-        return f"{self.client}/{self.sequence}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,49 +58,6 @@ class Update:
         """About how many characters it takes in a message."""
         return 80 + characters_in(self.command) + 3 * len(self.command)
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Chosen:
-    """The request is in the chain: *link* holds it, the state machine answered *result*."""
-
-    link: int
-    result: Result
-
-
-class Code(StrEnum):
-    """A cause that a client acts on. Clients up to release 0.4 go by the reason's words instead."""
-
-    BUSY = "BUSY"
-    """The server is overloaded, or not ready for this yet: try again after a pause."""
-    NOT_MEMBER = "NOT_MEMBER"
-    """The server does not vote: ask a member."""
-    NO_MEMORY = "NO_MEMORY"
-    """The state would outgrow the server's memory: delete keys first."""
-    FORGOTTEN = "FORGOTTEN"
-    """The request is older than all that the chain remembers: no server can tell more."""
-    NOT_PROPOSED = "NOT_PROPOSED"
-    """The same, but this server did not propose it. If no other was asked, send it as a new one."""
-    SUPERSEDED = "SUPERSEDED"
-    """The chain has a later request of this client: no server can tell more."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Refused:
-    """The request was not and will not be proposed by this server, for this *reason*."""
-
-    reason: str
-    code: Code | None = field(default=None, compare=False, repr=False, metadata=_DERIVED)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Unknown:
-    """The server cannot tell whether the request was or will be applied, for this *reason*."""
-
-    reason: str
-    code: Code | None = field(default=None, compare=False, repr=False, metadata=_DERIVED)
-
-
-Outcome: TypeAlias = Chosen | Refused | Unknown
 
 FORGOTTEN = Unknown(
     reason="it waited so long that servers may have forgotten it", code=Code.FORGOTTEN
@@ -255,10 +199,10 @@ class Snapshot:
     tag: str = ""
     proxies: ProxySessions | None = None
     """The sessions of proxies, once one has written."""
-    known: SizedState | None = field(default=None, compare=False, repr=False, metadata=_DERIVED)
+    known: SizedState | None = field(default=None, compare=False, repr=False, metadata=DERIVED)
     """*value*, or an older state, together with its size; None until one has been measured."""
     retimed: tuple[str, ...] | Flushed | None = field(
-        default=None, compare=False, repr=False, metadata=_DERIVED
+        default=None, compare=False, repr=False, metadata=DERIVED
     )
     """The keys whose expiry the newest updates may have changed; None for any."""
 

@@ -13,10 +13,13 @@ A *copy* begins with a backup too, but succeeds no chain. It gets an origin of i
 link 0 names in place of a predecessor. No chain has that name, so none yields to it (HarmlessCopy).
 """
 
-from typing import NamedTuple
+from __future__ import annotations
 
-from multipaxos.chain.links import Founding
-from multipaxos.chain.messages import IAmAt
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:  # Clients import this module, and need neither links nor messages.
+    from multipaxos.chain.links import Founding
+    from multipaxos.chain.messages import IAmAt
 
 LINKS_SKIPPED = 10**9
 """How many links a successor skips if the clock is evidently wrong."""

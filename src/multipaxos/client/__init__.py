@@ -29,7 +29,7 @@ The asyncio client is imported on first use, so that programs that do not need i
 
 from typing import TYPE_CHECKING, Any
 
-from multipaxos.chain.links import Chosen, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.outcomes import Chosen, Outcome, Refused, RequestID, Unknown
 from multipaxos.client.calls import Snapshot, StaleValue, Version
 from multipaxos.client.client import Client, HistoryLink
 from multipaxos.client.errors import (

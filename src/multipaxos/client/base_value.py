@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, ClassVar, Self, TypeVar
 
-from multipaxos.chain.links import Outcome
+from multipaxos.chain.outcomes import Outcome
 from multipaxos.client.calls import (
     Argument,
     StaleValue,

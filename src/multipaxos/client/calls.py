@@ -7,7 +7,7 @@ from math import ceil, inf
 from types import NoneType
 from typing import Any, AnyStr, TypeAlias
 
-from multipaxos.chain.links import Chosen, Outcome, Refused
+from multipaxos.chain.outcomes import Chosen, Outcome, Refused
 from multipaxos.client.errors import (
     REVOKED,
     AuthenticationError,

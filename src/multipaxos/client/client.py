@@ -10,7 +10,7 @@ from typing import Any, Self
 
 import hiredis
 
-from multipaxos.chain.links import Chosen, Code, Outcome, Refused
+from multipaxos.chain.outcomes import Chosen, Code, Outcome, Refused
 from multipaxos.client.addresses import check_database
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.blocking import BlockingShell, Connect

@@ -18,13 +18,13 @@ from typing import Generic, TypeAlias, TypeVar
 
 import msgspec
 
-from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
+from multipaxos.chain.outcomes import Chosen, Outcome, Refused, Unknown
+from multipaxos.client.command_kinds import SLOW_OR_TAKING
 from multipaxos.client.errors import ClientError
 from multipaxos.client.pool import Pool
 from multipaxos.client.session import ClientSession
 from multipaxos.client.wire import Words, has_bytes, in_bytes, refusal_of
 from multipaxos.machines.charter import MULTIPAXOS
-from multipaxos.machines.keyed import COMMANDS, HEAVY
 from multipaxos.machines.pipelines import (
     ALONE,
     NAMES,
@@ -49,9 +49,7 @@ the maximum number of requests (UNDER_WAY_MAX) is already in flight.
 PATIENCE_SHARE = 0.05
 """The largest fraction of its timeout that a call may spend waiting in the queue."""
 
-SOLITARY = (
-    NAMES | HEAVY | {MULTIPAXOS, *(name for name, one in COMMANDS.items() if one.returns_old)}
-)
+SOLITARY = NAMES | SLOW_OR_TAKING | {MULTIPAXOS}
 """
 The commands that are never batched.
 

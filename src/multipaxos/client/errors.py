@@ -18,7 +18,7 @@ The errors of clients, as one tree: catch the branch that you can handle.
             └── UnknownOutcomeError    it may have been done, or may be done later
 """
 
-from multipaxos.chain.links import Code
+from multipaxos.chain.outcomes import Code
 from multipaxos.errors import MultipaxosError
 
 REVOKED = "the server refuses the password or certificate: it has just been revoked"

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any
 
-from multipaxos.chain.links import Code
+from multipaxos.chain.outcomes import Code
 from multipaxos.machines.charter import CHANGED_MEANWHILE
 from multipaxos.machines.state_machine import NEEDS_BUILT_IN
 

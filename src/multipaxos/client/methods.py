@@ -17,7 +17,7 @@ from typing import Any, AnyStr, ParamSpec, TypeVar
 
 from typing_extensions import override
 
-from multipaxos.chain.links import Outcome
+from multipaxos.chain.outcomes import Outcome
 from multipaxos.client.atomic.run import NotAtomic
 from multipaxos.client.atomic.runner import Runner
 from multipaxos.client.atomic.threads import ThreadRunner

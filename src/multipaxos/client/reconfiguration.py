@@ -16,7 +16,7 @@ from functools import partial
 from typing import NamedTuple, TypeAlias
 
 from composable_paxos import Quorums
-from multipaxos.chain.links import Chosen, Outcome
+from multipaxos.chain.outcomes import Chosen, Outcome
 from multipaxos.client.calls import chosen_in
 from multipaxos.client.errors import CommandError, RefusedError
 from multipaxos.client.fixed_texts import ErrorKind, kind_of

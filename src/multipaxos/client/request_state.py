@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import replace
 
-from multipaxos.chain.links import Chosen, Code, Outcome, Refused, Unknown
+from multipaxos.chain.outcomes import Chosen, Code, Outcome, Refused, Unknown
 from multipaxos.client.errors import (
     AuthenticationError,
     ClientError,

@@ -13,7 +13,8 @@ from typing import Any
 
 import hiredis
 
-from multipaxos.chain.links import Chosen, Code, Outcome, RequestID, Unknown
+from multipaxos.chain.outcomes import Chosen, Code, Outcome, RequestID, Unknown
+from multipaxos.client.command_kinds import WALKING
 from multipaxos.client.errors import (
     REVOKED,
     AuthenticationError,
@@ -43,7 +44,6 @@ from multipaxos.client.wire import (
 )
 from multipaxos.configuration.password import spellings
 from multipaxos.configuration.users import DEFAULT_USER
-from multipaxos.machines.keyed import WALKING
 from multipaxos.machines.state_machine import Command
 from multipaxos.system.forking import tell_after_fork
 

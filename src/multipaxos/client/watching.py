@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import hiredis
 
-from multipaxos.chain.links import Chosen, Outcome
+from multipaxos.chain.outcomes import Chosen, Outcome
 from multipaxos.client.calls import Text, chosen_in
 from multipaxos.client.errors import (
     BadArgumentError,

@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 
 import hiredis
 
-from multipaxos.chain.links import Chosen, Code, Outcome, Refused, RequestID, Unknown
+from multipaxos.chain.outcomes import Chosen, Code, Outcome, Refused, RequestID, Unknown
 from multipaxos.client.errors import CommandError, ProtocolError, RefusedError
 from multipaxos.client.fixed_texts import ErrorKind, code_of_older_server, kind_of
 from multipaxos.machines.json_values import result_from_plain

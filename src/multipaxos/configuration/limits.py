@@ -2,7 +2,7 @@
 
 import re
 
-from multipaxos.chain.fields import UID_PATTERN
+from multipaxos.machines.charter import UID_PATTERN
 from multipaxos.machines.texts import sizes
 
 CLUSTER_LENGTH_MAX = 32

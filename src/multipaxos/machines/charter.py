@@ -22,6 +22,7 @@ SHARE_USERS = (MULTIPAXOS, "USERS")
 """The first words of the command that stores a users' file. Its last word is the file's text."""
 MEMBERS_MAX = 9
 UID_LENGTH_MAX = 16
+UID_PATTERN = rf"\A[A-Za-z0-9_-]{{1,{UID_LENGTH_MAX}}}\Z"
 BIRTH_LENGTH_MAX = 32
 ADDRESS_LENGTH_MAX = 260
 QUOTA_MIB_DEFAULT = 2048

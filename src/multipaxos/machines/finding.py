@@ -1,9 +1,4 @@
-"""
-Finds a state machine by its name: a built-in one, or a class in another package.
-
-A *state machine*, or *machine* for short, is the code that applies commands to the replicated data.
-The built-in machines have numbered versions, and a cluster may be running an older one.
-"""
+"""Finds a state machine by its name: a built-in one, or a class in another package."""
 
 import re
 from collections.abc import Callable, Mapping

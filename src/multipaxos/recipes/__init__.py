@@ -4,7 +4,8 @@ Coordination recipes on a store: locks, elections, queues, shared settings and m
 Reading order: ``calls`` (all that a recipe waits for), ``leases`` (keys that expire with their
 holder), ``line`` (waiting in order of arrival), ``ownership`` (callers and tokens), then ``lock``
 and the other recipes. ``succession`` only makes a busy lock faster, ``ties`` a large session
-cheaper, and ``crowds`` many callers. ``runners`` has what differs between threads and asyncio.
+cheaper, and ``crowds`` many callers. ``thread_runner`` and ``async_runner`` have what differs
+between threads and asyncio.
 
 As in the client, a recipe's asyncio class has its methods, and the blocking class shares their
 code. So these methods call no public method.

@@ -18,7 +18,7 @@ from math import inf, isnan
 from typing import Any, ClassVar, NamedTuple, Protocol, Self, TypeAlias, TypeVar, cast
 from weakref import WeakValueDictionary
 
-from multipaxos.chain.links import Chosen
+from multipaxos.chain.outcomes import Chosen
 from multipaxos.client.calls import result_of
 from multipaxos.client.errors import (
     ClosedError,

@@ -5,7 +5,7 @@ from contextlib import suppress
 from math import isfinite
 from typing import Literal, NamedTuple
 
-from multipaxos.machines.commands.locks import WAITING
+from multipaxos.machines.keyspace.lock_records import WAITING
 from multipaxos.machines.keyspace.revocation import READERS
 from multipaxos.recipes.line import line_key, ticket_key
 from multipaxos.recipes.lock_record import fields_in, holder_in, parse_record

@@ -8,7 +8,7 @@ A counter that can reset after a fixed window, for example to limit requests per
 
 from math import ceil, inf
 
-from multipaxos.chain.links import Chosen
+from multipaxos.chain.outcomes import Chosen
 from multipaxos.client.calls import result_of
 from multipaxos.client.shell import blocking
 from multipaxos.recipes.recipe import KeyedRecipe, Source

@@ -17,7 +17,7 @@ from os.path import commonprefix
 from typing import Generic, TypeAlias, TypeVar
 
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.commands.locks import WAITING
+from multipaxos.machines.keyspace.lock_records import WAITING
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.calls import Call, Deadline, offer
 from multipaxos.recipes.crowds import Gate

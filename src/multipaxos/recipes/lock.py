@@ -26,7 +26,7 @@ from typing_extensions import override
 
 from multipaxos.client.shell import blocking
 from multipaxos.errors import MultipaxosError
-from multipaxos.machines.commands.locks import COUNTER
+from multipaxos.machines.keyspace.lock_records import COUNTER
 from multipaxos.machines.keyspace.revocation import READERS
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.calls import Call, Reply, is_refusal

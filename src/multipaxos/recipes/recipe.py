@@ -15,7 +15,7 @@ from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.calls import Call, Runner, is_outage, log
 from multipaxos.recipes.crowds import Gate
 from multipaxos.recipes.leases import Hold, Leases, OnDoubt, OnLost
-from multipaxos.recipes.runners import AsyncRunner, ThreadRunner
+from multipaxos.recipes.thread_runner import ThreadRunner
 
 Source: TypeAlias = "BlockingMethods | AsyncMethods | Runner | Recipe"
 """What a recipe is built on: a store or a session. The simulator passes a runner."""
@@ -194,5 +194,9 @@ def _runner_of(store: object) -> Runner:
         return store
     if not hasattr(store, "execute"):
         raise TypeError(f"a recipe needs a connected store or a session, not {store!r}")
-    kind = AsyncRunner if iscoroutinefunction(store.execute) else ThreadRunner
+    kind: type[Runner] = ThreadRunner
+    if iscoroutinefunction(store.execute):
+        from multipaxos.recipes.async_runner import AsyncRunner  # noqa: PLC0415 - imports asyncio
+
+        kind = AsyncRunner
     return _runners.get(id(store)) or _runners.setdefault(id(store), kind(store))

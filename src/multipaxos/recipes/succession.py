@@ -15,8 +15,7 @@ from dataclasses import dataclass
 
 from typing_extensions import override
 
-from multipaxos.machines.commands.locks import HEIR, WAITING, bell_key
-from multipaxos.machines.keyspace.lock_records import record_text
+from multipaxos.machines.keyspace.lock_records import HEIR, WAITING, bell_key, record_text
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.calls import Call, offer
 from multipaxos.recipes.leases import IDLE_SECONDS, Hold, Leases, OnLost

@@ -10,7 +10,7 @@ from functools import partial, wraps
 from random import Random
 from typing import Any
 
-from multipaxos.chain.links import Chosen
+from multipaxos.chain.outcomes import Chosen
 from multipaxos.client.atomic import requests
 from multipaxos.client.atomic.call import LOSSES_TO_CLAIM, NOT_PLAIN, Call, copier_of
 from multipaxos.client.atomic.run import Run, Snapshot, Texts, Write, current_run

@@ -23,32 +23,11 @@ from multipaxos.machines.keyspace import lock_records
 from multipaxos.machines.keyspace.codings import TODAY, Coding
 from multipaxos.machines.keyspace.entries import TIED, Entries, Expiry, Span, text_at
 from multipaxos.machines.keyspace.keyspace import Keyspace
-from multipaxos.machines.keyspace.lock_records import HELD
+from multipaxos.machines.keyspace.lock_records import COUNTER, HEIR, HELD, WAITING, bell_key
 from multipaxos.machines.keyspace.work import ESCAPE_WORK, FOUND_WORK, work_to_copy
 from multipaxos.machines.state_machine import Change, Command, Result
 from multipaxos.machines.texts import is_packed
 
-WAITING = "waiting"
-"""
-The start of the value of a ticket, the expiring key that shows that a client still awaits a lock.
-
-If the lock can be handed straight to that client, the rest of the ticket's value is what the lock's
-key is set to at the hand-over.
-"""
-HEIR = ":"
-"""
-The separator in the name of an heir: a waiter to which the lock can be handed directly.
-
-The part before the separator identifies the key that the heir watches to learn of the hand-over.
-The part after it is the heir's own id.
-"""
-COUNTER = "#token"
-"""
-The suffix of the key in which some locks keep a counter for their fencing tokens.
-
-A lock with such a counter is never handed straight to a waiter. A hand-over would bypass the
-counter, because the new owner would use the position in the replicated log as its token.
-"""
 CLAIM_BYTES_MAX = 2048
 """The most bytes that one CLAIM may add to the data when the storage quota is already used up."""
 
@@ -65,11 +44,6 @@ They are listed here so that they do not depend on the version of Python.
 _NAME = re.compile(f"[^{_SPACES}]+")
 
 COMMANDS = Table()
-
-
-def bell_key(key: str, heir: str) -> str:
-    """Return the key that the waiter *heir* watches to learn that it was handed the lock *key*."""
-    return f"{key}#bell/{heir.partition(HEIR)[0]}"
 
 
 def would_wait(entries: Entries, lock: Command) -> bool:

@@ -22,6 +22,32 @@ names and keys already quoted as JSON strings.
 
 HELD = '{"holder"'
 """The prefix of the value of a lock that is held."""
+WAITING = "waiting"
+"""
+The start of the value of a ticket, the expiring key that shows that a client still awaits a lock.
+
+If the lock can be handed straight to that client, the rest of the ticket's value is what the lock's
+key is set to at the hand-over.
+"""
+HEIR = ":"
+"""
+The separator in the name of an heir: a waiter to which the lock can be handed directly.
+
+The part before the separator identifies the key that the heir watches to learn of the hand-over.
+The part after it is the heir's own id.
+"""
+COUNTER = "#token"
+"""
+The suffix of the key in which some locks keep a counter for their fencing tokens.
+
+A lock with such a counter is never handed straight to a waiter. A hand-over would bypass the
+counter, because the new owner would use the position in the replicated log as its token.
+"""
+
+
+def bell_key(key: str, heir: str) -> str:
+    """Return the key that the waiter *heir* watches to learn that it was handed the lock *key*."""
+    return f"{key}#bell/{heir.partition(HEIR)[0]}"
 
 
 def held_text(holder: str, *, since: int, hold_id: str) -> str:

@@ -15,10 +15,10 @@ from typing import Annotated, Any, ClassVar, TypeAlias
 
 from msgspec import Meta, Raw, Struct, field
 
-from multipaxos.chain.fields import CLIENT_PATTERN, INTEGER_MAX, NUMBER_MAX, UID_PATTERN
+from multipaxos.chain.fields import CLIENT_PATTERN, INTEGER_MAX, NUMBER_MAX
 from multipaxos.chain.messages import DIGEST_MAX
 from multipaxos.configuration.limits import CLUSTER_PATTERN
-from multipaxos.machines.charter import ADDRESS_LENGTH_MAX, MEMBERS_MAX, UID_LENGTH_MAX
+from multipaxos.machines.charter import ADDRESS_LENGTH_MAX, MEMBERS_MAX, UID_LENGTH_MAX, UID_PATTERN
 
 LEASE_SECONDS_MAX = 3600.0
 SERVERS_MAX = MEMBERS_MAX

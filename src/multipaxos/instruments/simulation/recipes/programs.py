@@ -18,8 +18,8 @@ from multipaxos.chain.links import Chosen, Outcome, Refused, Unknown
 from multipaxos.client.watching import Change
 from multipaxos.front_end.requests.ids import RequestIDPool
 from multipaxos.instruments.simulation.recipes.feed import Feed
+from multipaxos.recipes.async_runner import AsyncRunner
 from multipaxos.recipes.calls import Work
-from multipaxos.recipes.runners import AsyncRunner
 
 LATENCY_SECONDS = 0.003
 """The longest time that a message between a program and a server takes."""
