@@ -47,8 +47,13 @@ RETRY_SECONDS = 0.1
 """The pause before a failed request is repeated."""
 RACES_LOST_MAX = 10
 """After this many transactions whose condition failed, a call checks that it can succeed at all."""
-CALLS_MAX = 8
-"""The maximum number of calls that send requests to one store at a time."""
+CALLS_MAX = 64
+"""
+The maximum number of calls that send requests to one store at a time.
+
+The store batches most of their requests. Even if each needs a connection, the store has more, so
+none of the jobs' renewals waits for one.
+"""
 JOBS_MAX = 4
 """The maximum number of background jobs that send requests to one store at a time."""
 

@@ -12,7 +12,6 @@ finds the mark of a holder that is gone. Release 0.4 sets the same key, without 
 import json
 from datetime import UTC, datetime, timedelta, tzinfo
 from math import ceil, inf
-from zoneinfo import ZoneInfo
 
 from typing_extensions import override
 
@@ -39,6 +38,8 @@ class NotBegunError(MultipaxosError):
 
 def bounds(now: float, seconds: float, zone: tzinfo | str | None) -> tuple[float, float]:
     """Return the Unix times between which the period of *now* lies. Raises ValueError."""
+    from zoneinfo import ZoneInfo  # noqa: PLC0415 - few programs need it
+
     if not 0 < seconds < inf:
         raise ValueError(f"period_seconds must be above 0, not {seconds!r}")
     try:

@@ -53,8 +53,6 @@ class Succession:
         self.leases = leases
         self.key = key
         self.on_lost = on_lost
-        self.has_held = False
-        """Whether one of the holders has held the lock."""
         self.has_record = False
         """Whether the lock has a record of an older library, which must stay."""
         self._write_seconds = 0.0
@@ -88,7 +86,6 @@ class Succession:
 
     async def pass_on(self, hold: Hold, call: Call) -> bool:
         """Release *hold*, to the next waiter if possible; return whether that was done."""
-        self.has_held = True
         reply = await offer(call.execute(*self.passing_on(hold)))
         return reply is not None and reply.result is True
 
@@ -105,10 +102,8 @@ class HeirLine(Line[Hold]):
 
     @override
     async def _take_shortcut(self) -> Hold | Blocked | None:
-        # The first turn has shown that the key is a lock, and what its tokens have to exceed.
-        if self._succession.has_held and not self._call.deadline.is_over:
-            return await self._enter_as_heir()
-        return None
+        # ACQUIRE takes only a lock that has no key and no counter, so its link is a sound token.
+        return None if self._call.deadline.is_over else await self._enter_as_heir()
 
     @override
     async def _enter(self) -> Hold | Blocked | None:
