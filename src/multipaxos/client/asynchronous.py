@@ -94,8 +94,10 @@ class AsyncShell(Shell):
     async def _write(self, connection: Streams, request: bytes, seconds: float) -> None:
         _, writer = connection
         writer.write(request)
-        async with asyncio.timeout(seconds):
-            await writer.drain()
+        # Most requests leave at once, and a timer would cost more than the write.
+        if writer.transport.get_write_buffer_size():
+            async with asyncio.timeout(seconds):
+                await writer.drain()
 
     @override
     async def _read(self, connection: Streams, seconds: float) -> bytes:

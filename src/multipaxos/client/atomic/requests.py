@@ -41,6 +41,9 @@ SEPARATE_CONDITIONS_MAX = 8
 async def read(send: Send, keys: Collection[str], prefixes: tuple[str, ...]) -> Snapshot:
     """Read *keys*, and all keys with *prefixes*, at one moment."""
     keys = [key for key in keys if not key.startswith(prefixes)]
+    if len(keys) == 1 and not prefixes:
+        with suppress(CommandError):  # The batch below gives an error that names the key.
+            return Snapshot({keys[0]: await send(("GET", keys[0]))})
     reads: list[Command] = [("EXISTS", *keys), ("MGET", *keys)] if keys else []
     reads += [("GETPREFIX", prefix) for prefix in prefixes]
     results: Any = await _results_of(send, reads) if reads else ()
