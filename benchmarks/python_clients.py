@@ -1,0 +1,245 @@
+"""
+What a Python program gets from us, etcd and ZooKeeper: ``python benchmarks/python_clients.py``.
+
+It needs ``pip install aetcd kazoo``. Each caller has keys of its own, and talks to the leader. The
+callers are asyncio tasks, or threads for kazoo. ZooKeeper's reads are not linearizable.
+"""
+
+import asyncio
+import resource
+import secrets
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AsyncExitStack
+from functools import partial
+from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
+from statistics import median
+from typing import Any, NamedTuple
+
+import click
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from benchmarks.rivals import report
+from benchmarks.rivals.etcd import Etcd
+from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.system import (
+    LOOPBACK,
+    START_SECONDS_MAX,
+    RivalError,
+    running,
+    scratch_directory,
+)
+from benchmarks.rivals.zookeeper import ZooKeeper
+
+from multipaxos import AsyncValue, ReplicatedDict, connect_async, join_async
+from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.recipes import AsyncLock
+
+CALLERS = (1, 32)
+LOADS = ("write", "read", "lock and unlock", "read, change and write")
+VALUE = "x" * 64
+IMPORTS = {
+    "multipaxos": "from multipaxos import ReplicatedDict, connect; import multipaxos.recipes",
+    "aetcd": "import aetcd",
+}
+IMPORT_RUNS = 15
+
+
+class Caller(NamedTuple):
+    """One caller's call for each of the LOADS."""
+
+    write: Callable[[], Any]
+    read: Callable[[], Any]
+    lock: Callable[[], Any]
+    count: Callable[[], Any]
+
+
+def our_caller(store: AsyncValue, number: int) -> Caller:
+    """Return the calls of our client."""
+    key, lock = f"key{number}", AsyncLock(store, key=f"lock{number}")
+    counts = ReplicatedDict(store, "counts/", type=int)
+
+    async def locked() -> None:
+        async with lock:
+            pass
+
+    @store.atomic
+    def count() -> None:
+        counts[key] = counts.get(key, 0) + 1
+
+    return Caller(partial(store.set, key, VALUE), partial(store.get, key), locked, count)
+
+
+def etcd_caller(client: Any, lease: Any, number: int) -> Caller:
+    """Return the calls of aetcd. All locks share one *lease*, as in a session of the Go client."""
+    key, lock, counter = (b"%s%d" % (name, number) for name in (b"key", b"lock", b"count"))
+    step = client.transactions
+
+    async def transact(condition: object, write: object) -> None:
+        if not (await client.transaction([condition], [write], []))[0]:
+            raise RivalError("A transaction of etcd has failed without a rival.")
+
+    async def locked() -> None:
+        await transact(step.create(lock) == 0, step.put(lock, b"me", lease=lease))
+        await client.delete(lock)
+
+    async def count() -> None:
+        old = await client.get(counter)
+        revision, value = (old.mod_revision, int(old.value)) if old else (0, 0)
+        await transact(step.mod(counter) == revision, step.put(counter, b"%d" % (value + 1)))
+
+    return Caller(partial(client.put, key, VALUE.encode()), partial(client.get, key), locked, count)
+
+
+def zookeeper_caller(client: Any, number: int) -> Caller:
+    """Return the calls of kazoo, which block."""
+    key, counter, lock = f"/key{number}", f"/count{number}", client.Lock(f"/lock{number}")
+    client.ensure_path(key)
+    client.ensure_path(counter)
+
+    def locked() -> None:
+        with lock:
+            pass
+
+    def count() -> None:
+        old, status = client.get(counter)
+        client.set(counter, b"%d" % (int(old or 0) + 1), version=status.version)
+
+    return Caller(partial(client.set, key, VALUE.encode()), partial(client.get, key), locked, count)
+
+
+async def open_ours(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
+    """Start three servers, and connect to them."""
+    system = stack.enter_context(running(Ours(directory)))
+    addresses = [f"{host}:{port}" for host, port in system.endpoints.values()]
+    return partial(our_caller, await stack.enter_async_context(connect_async(addresses)))
+
+
+async def open_joined(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
+    """Be three replicas, and call through the first. Their servers end soon after the stores."""
+    peers = [f"{LOOPBACK}:{port}" for port in free_ports(3, socket.SOCK_STREAM)]
+    join = partial(join_async, peers, secret=secrets.token_hex(), timeout_seconds=START_SECONDS_MAX)
+    stores = [join(me=me, directory=directory / str(place)) for place, me in enumerate(peers)]
+    for store in stores:
+        await stack.enter_async_context(store)
+    await stores[0].set("ready", "1")
+    return partial(our_caller, stores[0])
+
+
+async def open_etcd(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
+    """Start three servers, and connect to their leader."""
+    import aetcd  # noqa: PLC0415 - it is optional
+
+    system = stack.enter_context(running(Etcd(directory, load_program=Path())))
+    client = await stack.enter_async_context(aetcd.Client(*system.leader()))
+    return partial(etcd_caller, client, await client.lease(24 * 3600))
+
+
+async def open_zookeeper(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
+    """Start three servers, and connect to their leader."""
+    from kazoo.client import KazooClient  # noqa: PLC0415 - it is optional
+
+    host, port = stack.enter_context(running(ZooKeeper(directory))).leader()
+    client = KazooClient(f"{host}:{port}")
+    client.start()
+    stack.callback(client.stop)
+    return partial(zookeeper_caller, client)
+
+
+SYSTEMS = {
+    Ours.name: open_ours,
+    "through `join`": open_joined,
+    Etcd.name: open_etcd,
+    ZooKeeper.name: open_zookeeper,
+}
+
+
+async def rate(calls: Sequence[Callable[[], Any]], seconds: float, *, is_blocking: bool) -> float:
+    """Repeat all *calls* side by side for *seconds*, and return how many ended in a second."""
+    began = time.monotonic()
+
+    async def in_task(call: Callable[[], Awaitable[object]]) -> int:
+        done = 0
+        while time.monotonic() < began + seconds:
+            await call()
+            done += 1
+        return done
+
+    def in_thread(call: Callable[[], object]) -> int:
+        done = 0
+        while time.monotonic() < began + seconds:
+            call()
+            done += 1
+        return done
+
+    with ThreadPoolExecutor(len(calls)) as threads:
+        start = partial(asyncio.get_running_loop().run_in_executor, threads, in_thread)
+        counts = await asyncio.gather(*map(start if is_blocking else in_task, calls))
+    return sum(counts) / (time.monotonic() - began)
+
+
+async def measure(directory: Path, seconds: float, runs: int) -> list[list[str]]:
+    """Return a row for each load and number of callers. The systems take turns."""
+    async with AsyncExitStack() as stack:
+        callers = {}
+        for place, (name, open_system) in enumerate(SYSTEMS.items()):
+            (own := directory / str(place)).mkdir()
+            callers[name] = [*map(await open_system(own, stack), range(max(CALLERS)))]
+        rows = []
+        for index, load in enumerate(LOADS):
+            for count in CALLERS:
+                rates: dict[str, list[float]] = {name: [] for name in SYSTEMS}
+                for name in [*SYSTEMS] * (1 + runs):  # The first round warms Java up.
+                    calls = [caller[index] for caller in callers[name][:count]]
+                    rates[name] += [await rate(calls, seconds, is_blocking=name == ZooKeeper.name)]
+                medians = {name: median(found[1:]) for name, found in rates.items()}
+                cells = [f"{one:,.0f} ({one / medians[Etcd.name]:.2f})" for one in medians.values()]
+                rows.append([load, str(count), *cells])
+        return rows
+
+
+def import_seconds(program: str) -> float:
+    """Return the processor time of a Python that runs *program*."""
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    subprocess.run([sys.executable, "-c", program], check=True)  # noqa: S603 - it stands above
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+
+def compare_imports() -> str:
+    """Return a sentence on the time that it takes to import each client."""
+    rounds = [[*map(import_seconds, IMPORTS.values())] for _ in range(IMPORT_RUNS)]
+    ours, theirs = map(median, zip(*rounds, strict=True))
+    return (
+        f"A Python that imports our client and the recipes takes {ours:.2f} s of processor time, "
+        f"{ours / theirs:.2f} times as much as with aetcd."
+    )
+
+
+@click.command(help=__doc__)
+@click.option("--seconds", default=2.0, type=click.FloatRange(min=0.1), show_default=True)
+@click.option("--runs", default=3, type=click.IntRange(min=1), show_default=True)
+@report.table_option
+def main(seconds: float, runs: int, *, rewrites: bool) -> None:
+    """Measure the imports, and then the calls."""
+    try:
+        versions = {name: version(name) for name in ("multipaxos", "aetcd", "kazoo")}
+    except PackageNotFoundError as error:
+        raise RivalError(f"{error.name} is missing: pip install aetcd kazoo") from None
+    imports = compare_imports()
+    with scratch_directory() as directory:
+        rows = asyncio.run(measure(directory, seconds, runs))
+    versions |= {system.name: system.version() for system in (Etcd, ZooKeeper)}
+    table = report.table(("calls a second (ratio to etcd)", "callers", *SYSTEMS), rows)
+    method = f"{report.measured_on(versions)}\n{report.medians_of(runs, seconds)}"
+    report.publish("python", [table, imports, method], rewrites=rewrites)
+
+
+if __name__ == "__main__":
+    main()
