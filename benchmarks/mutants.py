@@ -42,6 +42,8 @@ CHECKOUT = Path(__file__).resolve().parent.parent
 COPIED = ("src", "spec", "example", "tests", "benchmarks", "docs", "tools")
 SPARE_SECONDS = 5
 """A mutant hangs if a test takes this much more processor time than it took under coverage."""
+IDLE_SECONDS = 15
+"""A mutant that only waits uses no processor, so each test also has a limit by the clock."""
 QUICK_SECONDS = 0.01
 MEMORY_BYTES_MAX = 4 * 2**30
 ONLY_FOR_TYPES = ("override", "final", "overload", "abstractmethod")
@@ -280,7 +282,9 @@ def passes(part: Part, files: list[dict[str, float]]) -> bool:
     for tests in files:
         file = next(iter(tests)).partition("::")[0]
         begin(file, 4 * SPARE_SECONDS)
-        if pytest.main([file, "-x", "-q", "--tb=no", "--assert=plain"], plugins=[Selection(tests)]):
+        limit = f"time_limit={IDLE_SECONDS + 10 * max(tests.values())}"
+        options = "-x", "-q", "--tb=no", "--assert=plain", "-o", limit
+        if pytest.main([file, *options], plugins=[Selection(tests)]):
             return False
     return not part.is_protocol or passes_protocol_campaign()
 

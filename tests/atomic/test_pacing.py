@@ -1,6 +1,8 @@
 """When a call reads, pauses, claims its keys and gives up, in virtual time."""
 
 import asyncio
+import threading
+from collections import deque
 from collections.abc import Callable
 from itertools import count, pairwise
 from typing import Any
@@ -8,13 +10,21 @@ from typing import Any
 import pytest
 from tests.atomic.test_calls import adder
 from tests.atomic.world import HOP_SECONDS, Fate, Store, is_commit, now, run
+from tests.client.cluster import SocketCluster
 
-from multipaxos import NotReachableError, RefusedError, ReplicatedDict, UnknownOutcomeError
+from multipaxos import (
+    CommandError,
+    NotReachableError,
+    RefusedError,
+    ReplicatedDict,
+    UnknownOutcomeError,
+    Value,
+)
 from multipaxos.client.atomic import requests
 from multipaxos.client.atomic.requests import claim_on
 from multipaxos.client.atomic.run import Write
 from multipaxos.machines.pipelines import parts_of
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, Failure
 
 
 def slow_store(hop_seconds: float = HOP_SECONDS) -> Store:
@@ -231,3 +241,85 @@ def test_a_commit_is_short() -> None:
         ("SET", "d", "4", "PX", "9"),
     )
     assert claim_on("k" * 1024) == claim_on("k" * 1000) != claim_on("k" * 999)
+
+
+def test_a_call_keeps_its_claim_while_it_reads_further_keys() -> None:
+    """The contested key says which other key it needs."""
+
+    async def main() -> None:
+        store = slow_store()
+        store.fate_of, counts = rival_of(store, wins=3), ReplicatedDict(store, "", type=int)
+
+        await store.atomic(lambda: counts.update(copy=counts.get(str(counts.get("n")), 0)))()
+
+        assert kinds(store).endswith("crrw")
+
+    run(main())
+
+
+def test_a_call_that_may_not_look_at_claims_goes_on() -> None:
+    """Its user has no right to their keys."""
+
+    async def main() -> None:
+        rival = rival_of(store := slow_store(), wins=3)
+        store.fate_of = lambda words: Fate.REFUSED if "PTTL" in str(words) else rival(words)
+
+        assert await adder(store)("n") == 301
+
+    run(main())
+
+
+def test_a_thread_waits_for_its_turn_only_until_its_time_is_up(store: Value) -> None:
+    """Another thread has the turn. It leaves no queue behind."""
+    runner, add = store._runner, adder(store)  # noqa: SLF001 - its clock and its queues
+    ticks = iter([10_000, 10_000 + 0.9 * store.timeout_seconds])
+    runner._now = lambda: next(ticks)  # noqa: SLF001
+    runner._queues["n"] = deque([holder := threading.Event()])  # noqa: SLF001
+    waits = []
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(threading.Event, "wait", lambda _, seconds: waits.append(seconds))
+        with pytest.raises(RefusedError, match="other threads were using 'n'"):
+            add("n")
+
+    assert (waits, [*runner._queues["n"]], holder.is_set()) == ([0], [holder], True)  # noqa: SLF001
+
+
+def test_a_thread_takes_turns_once_it_has_lost_a_key(store: Value, cluster: SocketCluster) -> None:
+    """It has seen the key change in its second run, and waits for its turn before the third."""
+    queues, wins = store._runner._queues, iter("12")  # noqa: SLF001 - its queues
+    seen = []
+
+    def rival() -> None:
+        seen.append([*queues])
+        if win := next(wins, None):
+            cluster.someone_does("SET", "n", win)
+
+    assert adder(store)("n", rival) == 3
+    assert (seen, queues) == ([[], [], ["n"]], {})
+
+
+def test_a_read_mixes_keys_and_listings_and_names_what_is_no_json() -> None:
+    """Of many suspects, it names the last ten."""
+
+    async def main() -> None:
+        store = Store()
+        await store.set_many({"a/1": "1", "b/1": "2", "c": "3"})
+        await store.call("RPUSH", "list", "x")
+
+        def send(command: Command) -> Any:
+            return store.call(*command)
+
+        async def fail(_: Command) -> Any:
+            return (Failure("ERR too costly"),)
+
+        found = await requests.read(send, ["c", "d"], ("a/", "b/"))
+        assert found.texts == {"a/1": "1", "b/1": "2", "c": "3", "d": None}
+        with pytest.raises(CommandError, match=r"see 'list'$"):
+            await requests.read(send, ["c", "list"], ())
+        with pytest.raises(CommandError, match=r"see '3' or .* or 'list'$"):
+            await requests.read(send, [*map(str, range(12)), "list"], ())
+        with pytest.raises(CommandError, match=r"^too costly"):
+            await requests.read(fail, [], ("a/",))
+
+    run(main())

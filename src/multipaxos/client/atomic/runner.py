@@ -39,7 +39,7 @@ OUTAGE_PAUSE_SECONDS = 0.05
 CLAIM_SECONDS_MIN = 0.1
 """A claim lasts this long, plus twice the time of the last attempt."""
 READS_PER_CLAIM = 8
-"""How often an attempt that holds claims reads again, because a function needs another key."""
+"""How often an attempt reads if a call that claims keys keeps needing another key."""
 
 
 @dataclass(slots=True)
@@ -138,7 +138,7 @@ class Runner(ABC):
         claims = await self._claim(calls, send)
         if claims is not None:
             began, is_committed = self._now(), False
-            batch = await self._prepare(calls, send, READS_PER_CLAIM if claims else 1)
+            batch = await self._prepare(calls, send)
             # A call may have run out of time during the runs, and later ones may rest on it.
             if batch.calls and self._still_open(batch.calls) == batch.calls:
                 is_committed = await self._commit(batch, claims, send)
@@ -180,10 +180,10 @@ class Runner(ABC):
                 call.claim_refusal = str(error)
             return set()
 
-    async def _prepare(self, calls: Sequence[Call], send: requests.Send, reads_max: int) -> Batch:
+    async def _prepare(self, calls: Sequence[Call], send: requests.Send) -> Batch:
         """Read what *calls* have needed so far, and run them on it."""
         batch = Batch()
-        for _ in range(reads_max):
+        for _ in range(READS_PER_CLAIM):
             keys = {key: None for call in calls for key in call.keys}
             keys |= dict.fromkeys(self._popular if len(calls) > 1 else ())
             # No commit checks a listing, so only a call that is alone gets one.
