@@ -185,6 +185,7 @@ async def stream() -> Any:
         lambda d: filter(d.get, "ab"),
         lambda d: (1, {"lines": (d[key] for key in "ab")}),
         lambda d: Cart(zip("ab", map(d.get, "ab"), strict=True)),  # type: ignore[arg-type]
+        lambda d: {"lines": map(d.get, "ab")}.values(),
         lambda _: stream(),
     ],
 )

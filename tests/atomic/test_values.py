@@ -1,6 +1,7 @@
 """What a typed dict checks in its values: that they come back, and pydantic's rules."""
 
 import warnings
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Annotated, Any, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
@@ -118,6 +119,18 @@ def test_a_value_too_deep_to_compare_gets_a_warning(store: Value) -> None:
         ReplicatedDict(store, type=Holder)["k"] = Holder()
 
 
+def test_a_lazy_field_is_never_stored_empty(store: Value) -> None:
+    """Pydantic makes an iterator of it, which only a read outside a function leaves intact."""
+    boxes = ReplicatedDict(store, "", type=Box[Iterable[int]])
+    store.set("k", '{"item":[1,2]}')
+
+    for use in (store.atomic(boxes.get), lambda key: boxes.update({key: boxes[key]})):
+        with pytest.raises(TypeError, match="cannot hold an iterator"):
+            use("k")
+
+    assert [*boxes["k"].item] == [1, 2]
+
+
 # -- pydantic's rules ------------------------------------------------------------------------------
 
 Count = Annotated[int, Field(ge=0)]
@@ -166,6 +179,13 @@ class Attributes:
 
 
 @dataclass
+class Defaulted:
+    """A plain dataclass with a rule in its default."""
+
+    count: int = Field(0, ge=0, alias="Count")
+
+
+@dataclass
 class Tree:
     """A recursive class with a rule."""
 
@@ -189,6 +209,7 @@ class Tree:
         (Pair, '["",7]'),
         (Record, '{"COUNT":7}'),
         (Attributes, '{"count":7}'),
+        (Defaulted, '{"count":7}'),
         (Tree, '{"count":1,"children":[{"count":7}]}'),
         (Plain[Plain[Count]], '{"item":{"item":7}}'),
         (Box[Count], '{"item":7}'),

@@ -1,7 +1,7 @@
 """One call of an atomic function, through all its runs."""
 
 import pickle
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, ItemsView, Iterator, ValuesView
 from contextlib import suppress
 from contextvars import Context, copy_context
 from copy import deepcopy
@@ -49,6 +49,8 @@ def _copy_of(arguments: list[Any], shared: dict[int, object]) -> list[Any]:
 def _check_result(result: object) -> None:
     """Raise TypeError if a part of *result* would run after the call, outside its snapshot."""
     for part in foreign_parts(result):
+        if isinstance(part, ValuesView | ItemsView):
+            _check_result([*part])
         if isinstance(part, CoroutineType):
             part.close()
             raise TypeError(NOT_PLAIN)

@@ -10,7 +10,7 @@ import gc
 import sys
 from array import array
 from collections import ChainMap, UserDict, UserList, deque
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -77,7 +77,7 @@ def contents_of(value: Any) -> object:
     Return a copy of what *value* holds, in built-in types.
 
     Two such copies are equal if all fields are, whatever ``__eq__`` the program's classes have. An
-    object that cannot be looked into stands for itself.
+    object that cannot be looked into stands for itself. Raises TypeError for an iterator.
     """
     kind = type(value)
     if kind in SCALARS:
@@ -104,6 +104,10 @@ def _sort_key(contents: object) -> tuple[float, str]:
 def _contents_of_other(value: Any) -> object:
     if isinstance(value, bytearray):
         return bytes(value)
+    if isinstance(value, Iterator):
+        raise TypeError(
+            "a stored value cannot hold an iterator, which encoding uses up: use a list"
+        )
     package = type(value).__module__.partition(".")[0]
     if isinstance(value, _IMMUTABLE) or package in sys.stdlib_module_names:
         return value

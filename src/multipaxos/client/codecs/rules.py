@@ -9,6 +9,7 @@ the value itself, since it does not know all classes, and its JSON differs: for 
 import dataclasses
 import sys
 from collections.abc import Mapping
+from itertools import chain
 from types import UnionType
 from typing import (
     Annotated,
@@ -108,9 +109,12 @@ class Rules:
 
     def _constrained(self, kind: Any, value: Any) -> Any:
         if id(kind) not in self._adapters:
+            # Of a Field(), only the constraints matter here. pydantic would warn about an alias.
+            marks = [one.metadata if _is_field_info(one) else [one] for one in kind.__metadata__]
+            checked = Annotated[kind.__origin__, None, *chain.from_iterable(marks)]
             # pydantic takes no configuration for a bare dataclass, so the type is put in a list.
             config = {"arbitrary_types_allowed": True, "title": "this field"}
-            adapter = sys.modules["pydantic"].TypeAdapter(list[kind], config=config)
+            adapter = sys.modules["pydantic"].TypeAdapter(list[checked], config=config)
             self._adapters[id(kind)] = kind, adapter
         return self._adapters[id(kind)][1].validate_python([value])[0]
 
@@ -121,17 +125,34 @@ class Rules:
             return {}
         if kind not in self._hints:
             has_fields = field_names(kind) or is_typeddict(kind) or hasattr(kind, "_fields")
-            self._hints[kind] = get_type_hints(kind, include_extras=True) if has_fields else {}
+            hints = get_type_hints(kind, include_extras=True) if has_fields else {}
+            self._hints[kind] = {
+                name: _with_default(hint, kind, name) for name, hint in hints.items()
+            }
         return self._hints[kind]
+
+
+def _with_default(hint: Any, owner: type, name: str) -> Any:
+    """Return the type *hint* of a field, with the rules in a default like ``Field(ge=0)``."""
+    default = getattr(getattr(owner, "__dataclass_fields__", {}).get(name), "default", None)
+    is_skipped = _is_field_info(default) and not _has_own_rules(owner)
+    return Annotated[hint, default] if is_skipped else hint
+
+
+def _is_field_info(value: object) -> bool:
+    return isinstance(value, sys.modules["pydantic"].fields.FieldInfo)
 
 
 def _fields_in(value: Any) -> dict[str, Any]:
     """Return the fields of *value*, without those where msgspec took ``Field()`` for a default."""
     if isinstance(value, dict | tuple):
         return dict(value) if isinstance(value, dict) else value._asdict()  # type: ignore[attr-defined]
-    absent = sys.modules["pydantic"].fields.FieldInfo, msgspec.UnsetType
     fields = {name: getattr(value, name, msgspec.UNSET) for name in field_names(type(value)) or ()}
-    return {name: part for name, part in fields.items() if not isinstance(part, absent)}
+    return {
+        name: part
+        for name, part in fields.items()
+        if not (part is msgspec.UNSET or _is_field_info(part))
+    }
 
 
 def _revalidated(record: Any) -> Any:

@@ -59,8 +59,9 @@ class TypedCodec(Codec):
     @override
     def lend(self, key: str, text: str) -> Any:
         value = self.decode(key, text)
-        self._remember(key, text, value, self._dump(value).decode())
-        return value
+        self._remember(key, text, value, (dumped := self._dump(value)).decode())
+        # pydantic decodes an Iterable lazily, and the dump has then used it up.
+        return value if self._dump(value) == dumped else self.decode(key, text)
 
     @override
     def read(self, key: str, text: str) -> Reading:
