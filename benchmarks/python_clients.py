@@ -57,7 +57,7 @@ class Caller(NamedTuple):
     write: Callable[[], Any]
     read: Callable[[], Any]
     lock: Callable[[], Any]
-    count: Callable[[], Any]
+    change: Callable[[], Any]
 
 
 def our_caller(store: AsyncValue, number: int) -> Caller:
@@ -179,8 +179,11 @@ async def rate(calls: Sequence[Callable[[], Any]], seconds: float, *, is_blockin
         return done
 
     with ThreadPoolExecutor(len(calls)) as threads:
-        start = partial(asyncio.get_running_loop().run_in_executor, threads, in_thread)
-        counts = await asyncio.gather(*map(start if is_blocking else in_task, calls))
+        waits = [
+            asyncio.wrap_future(threads.submit(in_thread, call)) if is_blocking else in_task(call)
+            for call in calls
+        ]
+        counts = await asyncio.gather(*waits)
     return sum(counts) / (time.monotonic() - began)
 
 
