@@ -323,3 +323,34 @@ def test_a_read_mixes_keys_and_listings_and_names_what_is_no_json() -> None:
             await requests.read(fail, [], ("a/",))
 
     run(main())
+
+
+def test_a_commit_that_reached_no_server_is_not_called_unknown() -> None:
+    """The caller may repeat such a call."""
+
+    async def main() -> None:
+        store = Store()
+        store.fate_of = lambda words: Fate.UNREACHABLE if is_commit(words) else Fate.ANSWERED
+
+        with pytest.raises((NotReachableError, RefusedError), match="nothing"):
+            await adder(store)("n")
+
+    run(main())
+
+
+@pytest.mark.parametrize(
+    "kind, value, sent", [(int, 1, "w"), (list[int], [1], "rw"), (dict[str, int], {}, "rw")]
+)
+def test_an_assignment_reads_only_what_may_have_unknown_fields(
+    kind: Any, value: Any, sent: str
+) -> None:
+    """A number has none."""
+
+    async def main() -> None:
+        values = ReplicatedDict(store := Store(), "", type=kind)
+
+        await store.atomic(values.update)(k=value)
+
+        assert kinds(store) == sent
+
+    run(main())

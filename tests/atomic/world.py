@@ -20,7 +20,7 @@ from multipaxos.front_end.commands.actions import RefusedError
 from multipaxos.front_end.commands.own_commands import within_bounds
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.pipelines import TRANSACTION
-from multipaxos.machines.state_machine import Command
+from multipaxos.machines.state_machine import Command, Failure
 from multipaxos.machines.texts.sizes import TOO_LARGE
 
 T = TypeVar("T")
@@ -87,7 +87,7 @@ class Store(AsyncMethods):
         await asyncio.sleep(self.hop_seconds())
         is_written = command[0] == TRANSACTION and isinstance(outcome, Chosen) and outcome.result
         if fate is Fate.RESENT and is_written and isinstance(outcome.result, tuple):
-            return Chosen(link=outcome.link, result=TOO_LARGE)
+            return Chosen(link=outcome.link, result=Failure(TOO_LARGE.text))
         return Unknown(reason="lost") if fate is Fate.REPLY_LOST else outcome
 
     def _apply(self, command: Command) -> Outcome:
