@@ -15,6 +15,7 @@ from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
+from itertools import repeat
 from types import NoneType, SimpleNamespace
 from typing import Any
 from uuid import UUID
@@ -22,6 +23,7 @@ from uuid import UUID
 import msgspec
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
+_EQUAL_TO_ITSELF = SCALARS - {float}
 _IMMUTABLE = (*SCALARS, Decimal, date, time, timedelta, UUID, Enum, type)
 _CONTAINERS = (
     *(list, tuple, dict, set, frozenset, deque, bytearray, array),
@@ -79,22 +81,40 @@ def contents_of(value: Any) -> object:
     Two such copies are equal if all fields are, whatever ``__eq__`` the program's classes have. An
     object that cannot be looked into stands for itself. Raises TypeError for an iterator.
     """
-    kind = type(value)
+    kind: Any = type(value)
     if kind in SCALARS:
         return value if value == value else "not a number"  # noqa: PLR0124 - false for NaN
-    if (names := field_names(kind)) is not None:
-        fields = [contents_of(getattr(value, name, None)) for name in names]
-        extra = getattr(value, "__pydantic_extra__", None)
-        # pydantic makes a subclass for each use of a generic model.
-        return kind.__qualname__.partition("[")[0], fields, extra and contents_of(extra)
+    if _layout(kind) is not None:
+        return _contents_of_all([value])
     if isinstance(value, list | deque | tuple):
-        parts = [*map(contents_of, value)]
-        return tuple(parts) if isinstance(value, tuple) else parts
+        return isinstance(value, tuple), _contents_of_all([*value])
     if isinstance(value, Mapping):
-        return {key: contents_of(part) for key, part in value.items()}
+        return dict(zip(value, map(contents_of, value.values()), strict=True))
     if isinstance(value, set | frozenset):
-        return {"members": sorted(map(contents_of, value), key=_sort_key)}
+        return "set", sorted(map(contents_of, value), key=_sort_key)
     return _contents_of_other(value)
+
+
+def _contents_of_all(parts: list[Any]) -> object:
+    """Return the contents of *parts*. Records of one class go field by field, which is quicker."""
+    kinds: set[Any] = {*map(type, parts)}
+    if kinds <= _EQUAL_TO_ITSELF:
+        return parts
+    layout, *others = {*map(_layout, kinds)}
+    if layout is None or others:
+        return [*map(contents_of, parts)]
+    columns = ([*map(getattr, parts, repeat(name), repeat(None))] for name in layout[1:])
+    return layout, len(parts), *map(_contents_of_all, columns)
+
+
+@lru_cache(1024)
+def _layout(kind: Any) -> tuple[str, ...] | None:
+    """Return the name of the class *kind*, and those of its fields; None unless it is a record."""
+    if (fields := field_names(kind)) is None:
+        return None
+    # pydantic makes a subclass for each use of a generic model, such as Page[int].
+    name = kind.__qualname__.partition("[")[0]
+    return name, *fields, *["__pydantic_extra__"] * is_model(kind)
 
 
 def _sort_key(contents: object) -> tuple[float, str]:
