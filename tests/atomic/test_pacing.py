@@ -354,3 +354,59 @@ def test_an_assignment_reads_only_what_may_have_unknown_fields(
         assert kinds(store) == sent
 
     run(main())
+
+
+def test_a_call_does_not_read_what_it_has_written() -> None:
+    """It knows that value."""
+
+    async def main() -> None:
+        counts = ReplicatedDict(store := Store(), "", type=int)
+
+        assert await store.atomic(lambda: (counts.update(k=1), counts["k"]))() == (None, 1)
+
+        assert kinds(store) == "w"
+
+    run(main())
+
+
+def test_a_key_that_is_overwritten_is_read_before_it_is_assumed_to_be_new() -> None:
+    """The call learns of that key only in its second run. Otherwise its first commit would fail."""
+
+    async def main() -> None:
+        lists = ReplicatedDict(store := Store(), "", type=list[str])
+        store.cluster.someone_does("MSET", "pointer", '["k"]', "k", "[]")
+
+        await store.atomic(lambda: lists.update({lists["pointer"][0]: ["new"]}))()
+
+        assert kinds(store) == "rrw"
+
+    run(main())
+
+
+def test_an_unexpected_error_of_a_read_reaches_each_caller() -> None:
+    """Nothing was written."""
+
+    async def main() -> None:
+        add = adder(store := Store())
+        store.fate_of = lambda _: Fate["no such fate"]
+
+        results = await asyncio.gather(add("a"), add("b"), return_exceptions=True)
+
+        assert [*map(type, results)] == [KeyError, KeyError]
+
+    run(main())
+
+
+def test_a_refusal_of_a_shared_commit_costs_few_requests() -> None:
+    """The calls are halved until the one that is refused is alone."""
+
+    async def main() -> None:
+        add = adder(store := Store())
+        store.fate_of = lambda words: Fate.REFUSED if "a" in words[1:] else Fate.ANSWERED
+
+        results = await asyncio.gather(*map(add, "abcdef"), return_exceptions=True)
+
+        assert (type(results[0]), results[1:]) == (RefusedError, [1] * 5)
+        assert [len(parts_of(one).commands[0]) // 2 for one in store.commits] == [6, 3, 2, 3]
+
+    run(main())
