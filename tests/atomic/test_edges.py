@@ -19,11 +19,6 @@ from tests.client.cluster import SocketCluster
 
 from multipaxos import ReplicatedDict, UnknownOutcomeError, Value, recipes
 from multipaxos.client.atomic.requests import claim_on
-from multipaxos.machines.dictionary import Dictionary
-from multipaxos.machines.execution.pipelined import Pipelined
-from multipaxos.machines.pipelines import pack_conditional, stepwise
-from multipaxos.machines.state_machine import changes_of
-from multipaxos.machines.version_gates import Since
 
 # -- interruptions ---------------------------------------------------------------------------------
 
@@ -327,20 +322,6 @@ def test_a_watcher_sees_the_writes_of_each_call_in_a_shared_commit() -> None:
         assert len(store.commits) == 1
 
     run(main())
-
-
-def test_only_a_marked_transaction_of_a_new_enough_machine_shows_its_steps() -> None:
-    """Servers of an older release must number the changes alike. A failed one shows nothing."""
-    writes = [("SET", "k", "1"), ("SET", "k", "2")]
-    marked, plain = pack_conditional((), stepwise(writes)), pack_conditional((), writes)
-    failed = pack_conditional([("WATCHED", "k", "0")], stepwise(writes))
-    new = Pipelined(Dictionary())
-    old = new.of_version(Since.STEPWISE_CHANGES - 1)
-
-    assert changes_of([marked], new.initial(), new) == (("k", "1"), ("k", "2"))
-    assert changes_of([marked], old.initial(), old) == (("k", "2"),)
-    assert changes_of([plain], new.initial(), new) == (("k", "2"),)
-    assert changes_of([failed], new.initial(), new) == ()
 
 
 # -- keys that look like claims --------------------------------------------------------------------

@@ -270,3 +270,19 @@ def test_a_new_value_with_a_field_that_the_type_lacks_is_refused(store: Value) -
     """It is probably a typing mistake."""
     with pytest.raises(ValueError, match=r"would drop `\$.prize`"):
         ReplicatedDict(store, type=Sparse)["k"] = {"who": "Bob", "prize": 1}
+
+
+def test_an_object_cannot_bring_its_fields_into_a_class_that_forbids_them(store: Value) -> None:
+    """That value could not be read again."""
+
+    class Closed(msgspec.Struct, forbid_unknown_fields=True):
+        who: str
+
+    rows, closed = (
+        ReplicatedDict(store, "", type=Row),
+        ReplicatedDict(store, "closed/", type=Closed),
+    )
+    store.set("k", '{"who":"Ada","paid":true}')
+
+    with pytest.warns(UserWarning, match="another value"), pytest.raises(ValueError, match="paid"):
+        store.atomic(lambda: closed.update(k=rows["k"]))()
