@@ -5,7 +5,8 @@ from typing import ClassVar
 import pytest
 from typing_extensions import override
 
-from multipaxos.machines import UnknownMachineError, find_machine
+from multipaxos import machines
+from multipaxos.machines import UnknownMachineError, find_machine, finding
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.guard import GuardedMachine
@@ -120,3 +121,10 @@ def test_a_class_that_cannot_work_is_refused(
 
     with pytest.raises(UnknownMachineError, match=sentence):
         find_machine(f"{__name__}:Mine")
+
+
+def test_the_package_loads_only_its_own_names() -> None:
+    """It does so on first use."""
+    assert machines.find_machine is finding.find_machine
+    with pytest.raises(AttributeError, match="no attribute 'nonsense'"):
+        machines.nonsense  # noqa: B018 - to ask for it is the test
