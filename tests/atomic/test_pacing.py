@@ -410,3 +410,17 @@ def test_a_refusal_of_a_shared_commit_costs_few_requests() -> None:
         assert [len(parts_of(one).commands[0]) // 2 for one in store.commits] == [6, 3, 2, 3]
 
     run(main())
+
+
+def test_a_call_that_needs_no_key_or_only_a_listing_takes_no_place_in_a_batch() -> None:
+    """The first sends nothing, and the second sends only its own read."""
+
+    async def main() -> None:
+        counts = ReplicatedDict(store := Store(), "", type=int)
+
+        assert await store.atomic(abs)(-1) == 1
+        assert await asyncio.gather(*(store.atomic(counts.copy)() for _ in "ab")) == [{}, {}]
+
+        assert (kinds(store), store._runner._worker) == ("rr", None)  # noqa: SLF001 - its task
+
+    run(main())
