@@ -230,6 +230,22 @@ def test_an_asyncio_recipe_is_refused_within_a_function() -> None:
     run(main())
 
 
+def test_a_task_that_a_function_has_started_is_not_within_it() -> None:
+    """It inherits the function's context variables, but runs after the call."""
+
+    async def main() -> None:
+        add = adder(store := Store())
+
+        async def later() -> object:
+            return await add("n"), await store.get("n")
+
+        task = await store.atomic(lambda: asyncio.create_task(later()))()
+
+        assert await task == (1, "1")
+
+    run(main())
+
+
 def test_what_a_validator_reads_is_part_of_the_call(store: Value, cluster: SocketCluster) -> None:
     """The customer is deleted after the validator has seen it."""
     customers, is_raced = ReplicatedDict(store, "customers/", type=str), [False]

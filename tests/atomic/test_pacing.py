@@ -186,11 +186,12 @@ def test_the_next_batch_reads_a_common_key_at_once() -> None:
         counts = ReplicatedDict(store, "", type=int)
         both = store.atomic(lambda key: (key in counts, "all" in counts))
 
-        for keys in ("ab", "cd", "e"):
+        for keys in ("ab", "cd", "e", "fg"):
             await asyncio.gather(*map(both, keys))
 
-        assert kinds(store) == "rr" + "r" + "rr"
-        assert ["all" in command[-1] for _, command in store.requests] == [0, 1, 1, 0, 1]
+        assert kinds(store) == "rr" + "r" + "rr" + "r"
+        assert ["all" in command[-1] for _, command in store.requests] == [0, 1, 1, 0, 1, 1]
+        assert '"e"' not in store.requests[-1][1][-1]
 
     run(main())
 
