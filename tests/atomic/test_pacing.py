@@ -425,3 +425,21 @@ def test_a_call_that_needs_no_key_or_only_a_listing_takes_no_place_in_a_batch() 
         assert (kinds(store), store._runner._worker) == ("rr", None)  # noqa: SLF001 - its task
 
     run(main())
+
+
+def test_the_turn_passes_to_the_thread_that_has_waited_longest(
+    store: Value, cluster: SocketCluster
+) -> None:
+    """Two threads begin to wait while this one has the turn."""
+    queues, wins = store._runner._queues, iter("12")  # noqa: SLF001 - its queues
+    waiting = [threading.Event(), threading.Event()]
+
+    def rival() -> None:
+        if win := next(wins, None):
+            cluster.someone_does("SET", "n", win)
+        else:
+            queues["n"] += waiting
+
+    adder(store)("n", rival)
+
+    assert [turn.is_set() for turn in waiting] == [True, False]
