@@ -240,7 +240,10 @@ class AsyncLock(BaseLock):
 
         False means that somebody else has it. If the cluster does not answer, a timeout of 0 raises
         and a longer one gives None. A caller that holds the lock already renews it, so a leader can
-        call this in a loop and work while it returns True. For a job, see ``run_once``.
+        call this in a loop and work while it returns True.
+
+        The lease counts from this call, and is not renewed in the background unless the lock
+        belongs to a started session. For work that takes time, use ``with`` or ``run_once``.
         """
         with self._poll(timeout_seconds) as call:
             return await self._acquire_or_renew(call, asker=_asker) is not None

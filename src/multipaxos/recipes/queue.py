@@ -225,7 +225,12 @@ class AsyncQueue(BaseQueue):
     is_async = True
 
     async def put(self, text: str) -> int:
-        """Append an item and return its number. Raises UnknownOutcomeError if in doubt."""
+        """
+        Append an item and return its number.
+
+        The numbers are not always consecutive: they jump ahead after the queue has been empty.
+        If this raises UnknownOutcomeError, the item may or may not be in the queue.
+        """
         last_key = f"{self.key}/last"
         with self._call() as call:
             while True:
@@ -239,14 +244,20 @@ class AsyncQueue(BaseQueue):
                     return number
 
     async def take(self, *, timeout_seconds: float | None = None) -> Item | None:
-        """Wait up to *timeout_seconds* for the oldest unclaimed item; return it, or None."""
+        """
+        Wait up to *timeout_seconds* for the oldest unclaimed item; return it, or None.
+
+        Workers that have been waiting longer get their items first.
+        """
         with self._poll(timeout_seconds) as call:
             return await WorkerLine(self, call).wait()
         return None
 
     async def done(self, item: Item) -> bool:
         """
-        Mark *item* as done; return False if the claim was lost, so that it may be redone.
+        Remove the finished *item* from the queue; return whether this worker still had its claim.
+
+        If the claim was lost, another worker may process the item again.
 
         In an outage this raises, and goes on trying in the background.
         """
