@@ -11,25 +11,25 @@ PLACEHOLDER = re.compile(r"<(?P<constant>[^>]+)>(?P<bytes> bytes)?")
 
 BOUNDS: Mapping[str, Sequence[str]] = {
     "Clusters": [
-        "Members: <machines.charter.MEMBERS_MAX>.",
+        "The members of a cluster: <machines.charter.MEMBERS_MAX>.",
         (
-            "A server's uid: <machines.charter.UID_LENGTH_MAX> bytes. A cluster's name: "
+            "A server's name (its uid): <machines.charter.UID_LENGTH_MAX> bytes. A cluster's name: "
             "<configuration.limits.CLUSTER_LENGTH_MAX> bytes. A host name: "
             "<configuration.address.HOST_LENGTH_MAX> bytes."
         ),
-        "Any time setting: <configuration.toml_values.SECONDS_MAX> s.",
+        "Any duration in the configuration: <configuration.toml_values.SECONDS_MAX> s.",
     ],
     "Values and commands": [
         (
-            "A value: <machines.texts.sizes.VALUE_LIMIT_DEFAULT> bytes, whatever it holds. "
-            "`limits.value_bytes_max` can raise this to <configuration.limits.VALUE_BYTES_MAX> "
-            "bytes."
+            "A value, whether text or binary: <machines.texts.sizes.VALUE_LIMIT_DEFAULT> bytes. "
+            "The setting `limits.value_bytes_max` can raise this limit to "
+            "<configuration.limits.VALUE_BYTES_MAX> bytes."
         ),
         (
-            "All arguments of a command or a transaction, as JSON: "
-            "<machines.texts.sizes.COMMAND_BYTES_MAX> bytes. Binary data counts a third more. "
-            "Each command of a transaction counts "
-            "<front_end.commands.transactions.COMMAND_OVERHEAD_BYTES> bytes more."
+            "All arguments of a command or a transaction together, encoded as JSON: "
+            "<machines.texts.sizes.COMMAND_BYTES_MAX> bytes. Binary data is charged a third more "
+            "than its length. Each command in a transaction is charged an extra "
+            "<front_end.commands.transactions.COMMAND_OVERHEAD_BYTES> bytes."
         ),
         (
             "The reply to an `MGET`, or to a transaction of more than "
@@ -37,174 +37,225 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "<machines.texts.sizes.REPLY_CHARACTERS_MAX> bytes."
         ),
         (
-            "Long replies that the servers keep for the retries of [proxies](proxy.md): "
-            "<chain.proxy_sessions.BYTES_MAX> bytes. Published messages that they keep for them: "
-            "<runtime.serving.message_log.BYTES_MAX> bytes, or those of "
-            "<runtime.serving.message_log.SECONDS_MAX> s."
-        ),
-        "Watched keys per connection: <front_end.commands.transactions.WATCHED_KEYS_MAX>.",
-        (
-            "Memory for a transaction's results and new data, beyond its own size: "
-            "<machines.execution.running.BUILT_BYTES_MAX> "
-            "bytes. What one command of a write holds: <machines.keyspace.work.HELD_BYTES_MAX> "
-            "bytes. A write's [work](quota.md#costly-commands) is limited too."
+            "The long replies that the servers keep in case a [proxy](proxy.md) retries a request: "
+            "<chain.proxy_sessions.BYTES_MAX> bytes in total."
         ),
         (
-            "A key: <machines.declaring.syntax.KEY_CHARACTERS_MAX> bytes. A pattern of `KEYS` or "
+            "The published messages that a server keeps in case a proxy has missed them: "
+            "<runtime.serving.message_log.BYTES_MAX> bytes in total. Messages older than "
+            "<runtime.serving.message_log.SECONDS_MAX> s are dropped."
+        ),
+        (
+            "The keys that one connection watches with `WATCH`: "
+            "<front_end.commands.transactions.WATCHED_KEYS_MAX>."
+        ),
+        (
+            "The memory that a transaction needs for its results and for the data that it stores: "
+            "<machines.execution.running.BUILT_BYTES_MAX> bytes more than the size of the "
+            "transaction itself."
+        ),
+        (
+            "The memory that one command of a write uses while it runs: "
+            "<machines.keyspace.work.HELD_BYTES_MAX> bytes. A write's [estimated processor "
+            "time](quota.md#costly-commands) is also limited."
+        ),
+        (
+            "A key: <machines.declaring.syntax.KEY_CHARACTERS_MAX> bytes. A pattern for `KEYS` or "
             "`SCAN`: <machines.texts.patterns.PATTERN_CHARACTERS_MAX> bytes."
         ),
         (
-            "A list's element, or a value in a hash or a stream: the limit on values, but at most "
-            "<machines.collections.kinds.LARGE_BYTES_MAX> bytes, and "
-            "<machines.collections.kinds.LARGE_JSON_BYTES_MAX> bytes with its control characters "
-            "escaped. Only the quota limits how many a [collection](explanation/collections.md) "
-            "has."
+            "An element of a list, or a value in a hash or a stream: the same limit as for any "
+            "value, but never more than <machines.collections.kinds.LARGE_BYTES_MAX> bytes. With "
+            "its control characters escaped as in JSON, the element must also fit in "
+            "<machines.collections.kinds.LARGE_JSON_BYTES_MAX> bytes. Only the quota limits the "
+            "number of elements in a [collection](explanation/collections.md)."
         ),
-        "A hash's field, or a set's member: <machines.collections.kinds.ELEMENT_BYTES_MAX> bytes.",
         (
-            "A stream's entry: <machines.collections.kinds.ELEMENT_BYTES_MAX> bytes in all. If one "
-            "value is larger than that, the rest may have "
+            "The name of a field in a hash, or a member of a set: "
+            "<machines.collections.kinds.ELEMENT_BYTES_MAX> bytes."
+        ),
+        (
+            "An entry of a stream, with all its fields and values: "
+            "<machines.collections.kinds.ELEMENT_BYTES_MAX> bytes. As an exception, a single value "
+            "may exceed that size if the rest of the entry fits in "
             "<machines.collections.streams.BESIDE_LARGE_BYTES_MAX> bytes."
         ),
         "An integer for `INCR`: <machines.keyspace.entries.INTEGER_MAX>.",
         (
             "A number for `INCRBYFLOAT`: <machines.commands.numbers.FLOAT_EXPONENT_MAX> digits "
-            "before the point, and <machines.commands.numbers.FLOAT_CHARACTERS_MAX> bytes in all."
+            "before the decimal point, and <machines.commands.numbers.FLOAT_CHARACTERS_MAX> bytes "
+            "in total."
         ),
         (
-            "A result that is remembered for retries: <machines.requests.RESULT_CHARACTERS_MAX> "
-            "bytes; with a pop: <machines.requests.TAKEN_BYTES_MAX> bytes as JSON. The retry of a "
-            "request with a longer one learns only that it was applied."
+            "A result that the servers remember in case the client retries: "
+            "<machines.requests.RESULT_CHARACTERS_MAX> bytes. For a script, or a command that "
+            "removes data such as `LPOP`, the limit is <machines.requests.TAKEN_BYTES_MAX> bytes "
+            "of JSON. If the result was longer, a client that retries is told only that its "
+            "request was applied."
         ),
         (
-            "In your own state machine, the nesting depth of a result: "
-            "<machines.state_machine.RESULT_DEPTH_MAX>; of a state: "
-            "<machines.guard.STATE_DEPTH_MAX>."
+            "The nesting depth in your own state machine: "
+            "<machines.state_machine.RESULT_DEPTH_MAX> levels in a result, and "
+            "<machines.guard.STATE_DEPTH_MAX> levels in the state."
         ),
-        "A compressed file that a command reads, unpacked: <text_file.UNPACKED_MAX> bytes.",
+        (
+            "A compressed input file of a `multipaxos` command: <text_file.UNPACKED_MAX> bytes "
+            "after decompression."
+        ),
     ],
     "Client and metrics ports": [
         (
-            "Client connections: <front_end.port.context.CONNECTIONS_MAX>, if the open-file "
-            "limit allows. One that stalls before its login, or within a request or reply, closes "
-            "after <front_end.port.connection.IDLE_SECONDS_MAX> s."
-        ),
-        "Connections of one Python store for its requests: <client.pool.SESSIONS_MAX>.",
-        (
-            "Metrics connections: <runtime.monitoring.http_port.CONNECTIONS_MAX>. Idle ones close "
-            "after <runtime.monitoring.http_port.IDLE_SECONDS_MAX> s."
+            "Client connections: <front_end.port.context.CONNECTIONS_MAX>, if the limit on open "
+            "files allows that many. A connection is closed if the client takes more than "
+            "<front_end.port.connection.IDLE_SECONDS_MAX> s to log in, to finish sending a "
+            "request, or to read a reply."
         ),
         (
-            "A request: <front_end.commands.request_reader.ARGUMENTS_MAX> arguments; a blocking "
-            "command, or one that reads and writes no key: "
-            "<front_end.commands.command_table.FEW_ARGUMENTS_MAX>. A server or a proxy with less "
-            "than 1 GiB of memory takes one argument for each "
-            "<front_end.commands.request_reader.MEMORY_PER_ARGUMENT> bytes of it, and requests "
-            "of up to 1/<front_end.commands.request_reader.MEMORY_PER_BYTE> of it. A request of "
-            "more than <front_end.commands.request_reader.SKIPPED_BYTES_MAX> bytes also ends its "
-            "connection."
+            "The connections that one store object of the Python client opens for requests: "
+            "<client.pool.SESSIONS_MAX>."
         ),
-        "An inline request: <front_end.commands.request_reader.LINE_BYTES_MAX> bytes.",
         (
-            "A request before authentication: "
+            "Connections to the metrics port: <runtime.monitoring.http_port.CONNECTIONS_MAX>. An "
+            "idle connection is closed after <runtime.monitoring.http_port.IDLE_SECONDS_MAX> s."
+        ),
+        (
+            "The arguments of a request: <front_end.commands.request_reader.ARGUMENTS_MAX>. For a "
+            "blocking command, or a command that neither reads nor writes a key, the limit is "
+            "<front_end.commands.command_table.FEW_ARGUMENTS_MAX>."
+        ),
+        (
+            "A request to a server or proxy that has less than 1 GiB of memory: one argument for "
+            "each <front_end.commands.request_reader.MEMORY_PER_ARGUMENT> bytes of memory, and a "
+            "total size of 1/<front_end.commands.request_reader.MEMORY_PER_BYTE> of the memory."
+        ),
+        (
+            "An oversized request that is refused without closing the connection: "
+            "<front_end.commands.request_reader.SKIPPED_BYTES_MAX> bytes. After a larger request, "
+            "the connection is closed."
+        ),
+        (
+            "An inline request (a command sent as a plain line of text): "
+            "<front_end.commands.request_reader.LINE_BYTES_MAX> bytes."
+        ),
+        (
+            "A request from a client that has not logged in yet: "
             "<front_end.commands.request_reader.STRANGERS_ARGUMENTS_MAX> arguments of "
-            "<front_end.commands.request_reader.STRANGERS_ARGUMENT_BYTES_MAX> bytes."
+            "<front_end.commands.request_reader.STRANGERS_ARGUMENT_BYTES_MAX> bytes each."
         ),
         (
             "A password in a file: <configuration.password.PASSWORD_BYTES_MAX> bytes. The users' "
             "file: <configuration.users.FILE_BYTES_MAX> bytes."
         ),
         "Concurrent backups per server: <runtime.serving.backups.BACKUPS_MAX>.",
-        "A request's wait for a majority: <front_end.port.connection.ANSWER_SECONDS_MAX> s.",
         (
-            "Long requests that still wait after their clients gave up: "
-            "<thresholds.ABANDONED_CHARACTERS_MAX> bytes."
+            "The time that a request waits for a majority of the servers: "
+            "<front_end.port.connection.ANSWER_SECONDS_MAX> s."
+        ),
+        (
+            "The large requests that a server keeps queued after their clients have given up: "
+            "<thresholds.ABANDONED_CHARACTERS_MAX> bytes in total."
         ),
         (
             "A connection's name: <front_end.commands.redis_commands.NAME_BYTES_MAX> bytes. A "
-            "client's id: <chain.fields.CLIENT_LENGTH_MAX> bytes, of which the `name` passed to "
-            "`connect` may take <client.servers.NAME_LENGTH_MAX>."
+            "client's id: <chain.fields.CLIENT_LENGTH_MAX> bytes. The `name` that you pass to "
+            "`connect` becomes part of that id, and may be <client.servers.NAME_LENGTH_MAX> bytes "
+            "long."
         ),
         (
-            "Distinct patterns that one user subscribes to at a server: "
-            "<front_end.port.channels.PATTERNS_MAX>, of "
-            "<front_end.commands.subscriptions.NAME_CHARACTERS_MAX> bytes each. Their parts after "
-            "a `*`: <front_end.port.channels.SEARCHED_CHARACTERS_MAX> bytes in all. A channel may "
-            "be as long as a key."
+            "The distinct patterns that one user subscribes to at one server: "
+            "<front_end.port.channels.PATTERNS_MAX> patterns of "
+            "<front_end.commands.subscriptions.NAME_CHARACTERS_MAX> bytes each. The parts of these "
+            "patterns that follow the first `*` may total "
+            "<front_end.port.channels.SEARCHED_CHARACTERS_MAX> bytes. A channel's name may be as "
+            "long as a key."
         ),
         (
-            "Messages that a subscriber has yet to read: "
-            "<front_end.port.channels.BACKLOG_BYTES_MAX> bytes; that a server has yet to "
-            "deliver: <front_end.port.channels.UNDELIVERED_BYTES_MAX> bytes."
+            "The published messages that wait for one subscriber to read them: "
+            "<front_end.port.channels.BACKLOG_BYTES_MAX> bytes. All published messages that a "
+            "server has not delivered yet: <front_end.port.channels.UNDELIVERED_BYTES_MAX> bytes."
         ),
         (
-            "Channels of one server whose subscribers count in `PUBLISH` and `PUBSUB` at the other "
-            "servers: its oldest "
-            "<runtime.serving.census.NAMES_MAX>, with <runtime.serving.census.CHARACTERS_MAX> "
-            "bytes in all."
+            "The channels whose subscribers a server reports to the other servers, for the counts "
+            "in the replies to `PUBLISH` and `PUBSUB`: <runtime.serving.census.NAMES_MAX> "
+            "channels, whose names may total <runtime.serving.census.CHARACTERS_MAX> bytes. A "
+            "server with more channels reports those that have had subscribers for the longest "
+            "time."
         ),
         (
-            "A reply to `multipaxos history`: "
-            "<runtime.serving.questions.HISTORY_COUNT_MAX> "
-            "links, <runtime.node.status.HISTORY_BYTES_MAX> bytes."
+            "A reply to `multipaxos history`: <runtime.serving.questions.HISTORY_COUNT_MAX> links, "
+            "and <runtime.node.status.HISTORY_BYTES_MAX> bytes."
         ),
     ],
     "Scripts": [
         (
-            "Requests that can wait for a slow script without blocking other keys: "
-            "<chain.request_queue.HELD_MAX>."
+            "The requests that can wait for a slow script without holding up requests for other "
+            "keys: <chain.request_queue.HELD_MAX>."
         ),
-        "A script's source: as much as a value.",
-        ("The keys of its call: <front_end.commands.script_commands.SCRIPT_KEYS_MAX>."),
+        "A script's source code: the same limit as for a value.",
         (
-            "Its processor time: <front_end.commands.script_tasks.SECONDS_MAX> s, and up to "
-            "<front_end.commands.script_tasks.SECONDS_WITH_COMMANDS_MAX> s with its "
-            "commands, of which it may call <front_end.commands.script_tasks.COMMANDS_MAX>."
-        ),
-        "Its time by the clock: <front_end.commands.script_tasks.WAIT_SECONDS_MAX> s.",
-        (
-            "Lua's memory with its garbage, and the state's growth: "
-            "<front_end.commands.script_tasks.MEMORY_BYTES_MAX> bytes each."
+            "The keys passed in one call of a script: "
+            "<front_end.commands.script_commands.SCRIPT_KEYS_MAX>."
         ),
         (
-            "Its writes and its reply together: "
-            "<front_end.commands.script_tasks.DATA_BYTES_MAX> bytes. Binary data counts a "
-            "third more, as does a reply of over 1 MiB that is not ASCII."
+            "A script's processor time: <front_end.commands.script_tasks.SECONDS_MAX> s. Each "
+            "Redis command that the script calls extends this limit, up to "
+            "<front_end.commands.script_tasks.SECONDS_WITH_COMMANDS_MAX> s in total. A script may "
+            "call <front_end.commands.script_tasks.COMMANDS_MAX> commands."
+        ),
+        "A script's wall-clock time: <front_end.commands.script_tasks.WAIT_SECONDS_MAX> s.",
+        (
+            "A script's Lua memory, including garbage that has not been collected yet: "
+            "<front_end.commands.script_tasks.MEMORY_BYTES_MAX> bytes. The same limit applies "
+            "separately to the data that the script adds to the store."
         ),
         (
-            "What `cjson.decode` reads: "
-            "<runtime.scripting.json_reading.JSON_BYTES_MAX> bytes, "
-            "with <runtime.scripting.json_reading.JSON_ITEMS_MAX> items."
+            "A script's writes and its reply together: "
+            "<front_end.commands.script_tasks.DATA_BYTES_MAX> bytes. Binary data is charged a "
+            "third more than its length. So is a reply of over 1 MiB that is not ASCII."
+        ),
+        (
+            "The JSON text that a script passes to `cjson.decode`: "
+            "<runtime.scripting.json_reading.JSON_BYTES_MAX> bytes, and "
+            "<runtime.scripting.json_reading.JSON_ITEMS_MAX> items."
         ),
         "The script cache: <front_end.commands.script_sources.CACHED_BYTES_MAX> bytes.",
     ],
     "What a server keeps": [
         (
-            "History: <configuration.limits.HISTORY_MAX> links by default, and "
-            "<runtime.storage.log_storage.HISTORY_BYTES_MAX> bytes; with SQLite "
-            "<runtime.storage.link_rows.HISTORY_BYTES_MAX> bytes."
+            "The recent links that `multipaxos history` can show: "
+            "<configuration.limits.HISTORY_MAX> links by default. Their total size is limited to "
+            "<runtime.storage.log_storage.HISTORY_BYTES_MAX> bytes, or to "
+            "<runtime.storage.link_rows.HISTORY_BYTES_MAX> bytes if the server stores its state in "
+            "SQLite."
         ),
         (
-            "Recent changes for watchers: <runtime.node.change_log.CHANGES_MAX>, and "
-            "<runtime.node.change_log.CHARACTERS_MAX> bytes, counting the values and pages that "
-            "they replaced."
+            "The recent changes that a server keeps for clients that watch keys: "
+            "<runtime.node.change_log.CHANGES_MAX> changes, and "
+            "<runtime.node.change_log.CHARACTERS_MAX> bytes. That size includes the old values, "
+            "and the old parts of collections, that the changes replaced."
         ),
-        "Unread console output: <runtime.operations.log_output.WAITING_BYTES_MAX> bytes.",
+        (
+            "Console output that has not been read yet: "
+            "<runtime.operations.log_output.WAITING_BYTES_MAX> bytes."
+        ),
     ],
     "The lab": [
         (
-            "A script: <instruments.lab.script.LINES_MAX> lines of "
-            "<instruments.lab.script.LINE_LENGTH_MAX> bytes. One change adds up to "
-            "<instruments.lab.forking.COMMANDS_MAX> commands."
+            "A lab script: <instruments.lab.script.LINES_MAX> lines of "
+            "<instruments.lab.script.LINE_LENGTH_MAX> bytes each. One change to a run may add "
+            "<instruments.lab.forking.COMMANDS_MAX> commands to its script."
         ),
         (
-            "A run: <instruments.lab.play.EVENTS_MAX> events, computed in "
-            "<instruments.lab.play.PLAY_SECONDS_MAX> s. Linearizability is checked for up to "
-            "<instruments.lab.calls.CALLS_MAX> requests."
+            "A run: <instruments.lab.play.EVENTS_MAX> events, and "
+            "<instruments.lab.play.PLAY_SECONDS_MAX> s to compute them. The lab checks a run for "
+            "linearizability only if it has at most <instruments.lab.calls.CALLS_MAX> requests."
         ),
-        "A trace: <instruments.lab.trace_files.EVENTS_MAX> events.",
-        "The delay of a message in a live cluster: <runtime.peers.faults.DELAY_SECONDS_MAX> s.",
-        "A shared URL: <instruments/lab/static/share-link.js:SHARE_LINK_MAX> bytes.",
+        "A trace that the lab opens: <instruments.lab.trace_files.EVENTS_MAX> events.",
+        (
+            "The delay that the lab can add to a message in a live cluster: "
+            "<runtime.peers.faults.DELAY_SECONDS_MAX> s."
+        ),
+        "A URL that shares a run: <instruments/lab/static/share-link.js:SHARE_LINK_MAX> bytes.",
     ],
 }
 """What a user can meet, by the headings of the page on limits."""
