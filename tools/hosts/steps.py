@@ -10,7 +10,7 @@ from pathlib import Path
 from tools.hosts.machines import CHECKOUT, WAIT_SECONDS, run, wait_for
 from tools.hosts.operator import Operator, blocks, manual
 
-LAST_RELEASE = "d7f09ab7"
+LAST_RELEASE = "418bc40b"
 
 FIRST_DAY = "running.md#Three servers on three hosts"
 SET_UP, DOWNLOAD = manual(FIRST_DAY)
