@@ -158,6 +158,13 @@ def test_a_doubtful_layout_is_refused_until_it_is_named(
     assert " ".join(students_in(path, layout)).strip() == students
 
 
+def test_the_tenth_attempt_is_later_than_the_ninth() -> None:
+    """The numbers need no leading zeros."""
+    path = export({"al_9_old.py": b"pass", "al_10_new.py": b"pass"})
+
+    assert students_in(path, "{student}_{attempt}_{file}")["al"] == "new.py"
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
 @pytest.mark.parametrize("end", ["\r\n", "\n", "\r"])
 def test_blackboard_s_receipt_tells_the_user_from_the_assignment(end: str, encoding: str) -> None:

@@ -1,5 +1,6 @@
 """Chooses one upload of a student who handed in more than once."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import combinations, groupby
@@ -33,12 +34,17 @@ class Claim:
 
 def latest_upload(claims: Sequence[Claim]) -> list[Claim]:
     """Return the latest upload among one student's *claims* that has code, if any has."""
-    ordered = sorted(claims, key=attrgetter("attempt", "number", "file.path"))
+    ordered = sorted(claims, key=lambda one: (_padded(one.attempt), one.number, one.file.path))
     attempts = (list(files) for _, files in groupby(ordered, attrgetter("attempt")))
     uploads = [upload for attempt in attempts for upload in _split(attempt)]
     if len(uploads) > 1:
         uploads = [own for own in uploads if any(code_in(c.path, c.file) for c in own)] or uploads
     return uploads[-1] if uploads else []
+
+
+def _padded(attempt: str) -> str:
+    """Give all numbers in *attempt* the same width, so that attempt 9 sorts before attempt 10."""
+    return re.sub(r"\d+", lambda number: number[0].zfill(20), attempt)
 
 
 def _split(claims: list[Claim]) -> list[list[Claim]]:
