@@ -209,9 +209,10 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "separately to the data that the script adds to the store."
         ),
         (
-            "A script's writes and its reply together: "
-            "<front_end.commands.script_tasks.DATA_BYTES_MAX> bytes. Binary data is charged a "
-            "third more than its length. So is a reply of over 1 MiB that is not ASCII."
+            "A script's writes and its reply together, encoded as JSON with its escapes: "
+            "<front_end.commands.script_tasks.DATA_BYTES_MAX> bytes. Binary data, which is not "
+            "UTF-8 or contains a zero byte, is charged a third more than its length. So is a "
+            "reply of over 1 MiB that is not ASCII."
         ),
         (
             "The JSON text that a script passes to `cjson.decode`: "

@@ -367,7 +367,7 @@ def test_a_turn_at_a_busy_lock_takes_two_writes(stage: Stage) -> None:
 
 
 def test_a_later_turn_at_a_free_lock_takes_two_writes_too(stage: Stage) -> None:
-    """Only the first one reads."""
+    """Neither of them needs a read."""
     program = stage.program()
     lock = AsyncLock(program, key="job")
 
