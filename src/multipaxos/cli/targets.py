@@ -251,7 +251,7 @@ via_option = click.option(
     metavar="SERVERS",
     help="The servers to ask, in this order: names, as in A,B, or addresses, as HOST:PORT. An "
     "address is not checked: the command goes to whichever cluster answers there. Use "
-    "rediss://HOST:PORT for TLS. Add /N for database N.",
+    "rediss://HOST:PORT for TLS. Add /N after an address for database N.",
 )
 
 

@@ -12,7 +12,6 @@ The leader holds ``<key>/leader``, and each candidate ``<key>/candidates/<name>`
 """
 # ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
-import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
@@ -236,6 +235,8 @@ class AsyncElection(BaseElection):
         In each term, ``job(term)`` runs as a task. The task is cancelled at :meth:`stop`, and
         otherwise before the lease can end.
         """
+        import asyncio  # noqa: PLC0415 - blocking programs do without
+
         if not callable(job):
             raise TypeError(f"the job must be a coroutine function, not {job!r}")
         loop = asyncio.get_running_loop()
@@ -251,6 +252,8 @@ class AsyncElection(BaseElection):
 
     async def stop(self) -> None:
         """Cancel the job, wait until it has ended, and resign; or withdraw a waiting candidate."""
+        import asyncio  # noqa: PLC0415 - blocking programs do without
+
         if (task := self._end()) is not None:
             await asyncio.wait([task])
 
