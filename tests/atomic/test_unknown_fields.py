@@ -177,6 +177,29 @@ def test_a_value_that_was_never_read_is_not_replaced(store: Value, orders: Any) 
         orders["17"] = Order("Bob")
 
 
+def test_a_function_gains_nothing_from_the_reads_of_others(store: Value, orders: Any) -> None:
+    """Otherwise one request's read would let the next request give Ada's payment to Bob."""
+    order = orders["17"]
+
+    with pytest.raises(ValueError, match="read the value"):
+        store.atomic(lambda: orders.update({"17": Order("Bob")}))()
+    order.who = "Eve"
+    store.atomic(lambda: orders.update({"17": order}))()
+
+    assert stored(store) == ORDER | {"who": "Eve"}
+
+
+def test_a_copy_of_another_object_inherits_nothing(store: Value, orders: Any) -> None:
+    """The lamp must not get the pen's wrapping."""
+
+    @store.atomic
+    def give_lamp() -> None:
+        orders["17"].gift = replace(orders["17"].lines[0])
+
+    with pytest.raises(ValueError, match=r"would drop `\$.gift.wrapped`.*copy of another"):
+        give_lamp()
+
+
 def test_an_object_can_be_written_back_twice(store: Value, orders: Any) -> None:
     """It gets the unknown fields that are stored by then."""
     order = orders["17"]
@@ -268,7 +291,7 @@ def test_a_field_never_goes_to_another_member_of_a_set(store: Value) -> None:
 
 def test_a_new_value_with_a_field_that_the_type_lacks_is_refused(store: Value) -> None:
     """It is probably a typing mistake."""
-    with pytest.raises(ValueError, match=r"would drop `\$.prize`"):
+    with pytest.raises(ValueError, match=r"would drop `\$.prize`.*does not fit the type$"):
         ReplicatedDict(store, type=Sparse)["k"] = {"who": "Bob", "prize": 1}
 
 

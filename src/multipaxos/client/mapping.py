@@ -184,9 +184,16 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     ) -> None:
         """Set all these items in one step."""
         items = dict(other, **more)
+        is_outside = self._run() is None
+
+        def assign() -> None:
+            if is_outside and (run := self._run()):
+                run.is_assignment = True
+            MutableMapping.update(self, items)
+
         if self._needs_function():
             # Not as an argument, which would be copied: the dict knows the objects that it read.
-            self.store.atomic(lambda: MutableMapping.update(self, items))()
+            self.store.atomic(assign)()
         else:
             encode = self._codec.encode
             self.store.set_many({self._writable(key): encode(key, items[key]) for key in items})

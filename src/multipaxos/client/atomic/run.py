@@ -60,6 +60,8 @@ class Run:
         self.is_over = False
         self.is_complete = True
         """False once it has needed more than the snapshot has. It is then never committed."""
+        self.is_assignment = False
+        """True if it only performs an assignment that was made outside any atomic function."""
         self.keys: Texts = {}
         """The keys on which it depends, with their values in the snapshot."""
         self.prefixes: set[str] = set()
@@ -156,7 +158,9 @@ class Run:
                 if may_have_fields and key not in self._origins and key not in self._deleted:
                     self.is_complete &= self._depend_on(key) or assumes_new
                     if (old := self._text(key)) is not None:
-                        self._origins[key] = codec.origin_of_replaced(key, old, value)
+                        self._origins[key] = codec.origin_of_replaced(
+                            key, old, value, may_be_copy=self.is_assignment
+                        )
         origins = [one for one in self._origins.values() if texts and one and one.unknown_fields]
         if not origins:
             return texts

@@ -69,9 +69,12 @@ class Codec:
                     parts += part
         return text
 
-    def origin_of_replaced(self, key: str, text: str, value: Any) -> Origin | None:
+    def origin_of_replaced(
+        self, key: str, text: str, value: Any, *, may_be_copy: bool
+    ) -> Origin | None:
         """
         Return the origin of the stored *text*, which *value* replaces, if it has unknown fields.
 
-        Raises ValueError if it has any and was never read, since *value* may be unrelated to it.
+        Raises ValueError if it has any and *value* may be unrelated to it. *value* is related if it
+        was read from that key, or if it *may_be_copy* of a value that was.
         """

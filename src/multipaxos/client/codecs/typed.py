@@ -12,7 +12,7 @@ from typing_extensions import override
 from multipaxos.client.codecs import models, rules
 from multipaxos.client.codecs.objects import contents_of
 from multipaxos.client.codecs.plain import Codec, Reading
-from multipaxos.client.codecs.unknown_fields import Origin
+from multipaxos.client.codecs.unknown_fields import Origin, name_of
 
 ORIGINS_MAX = 1000
 """A dict remembers this many of the values with unknown fields that it has read."""
@@ -85,7 +85,10 @@ class TypedCodec(Codec):
         if _contents(key, read_back) != _contents(key, value):
             origin = self._origin(key, text, read_back, self._dump(read_back).decode())
             if origin and origin.unknown_fields:
-                raise origin.loss(origin.unknown_fields[0], "the new value does not fit the type")
+                raise ValueError(
+                    f"writing the value of {key!r} would drop {name_of(origin.unknown_fields[0])}, "
+                    "because the value does not fit the type"
+                )
             if _MASK in text:
                 raise ValueError(
                     f"the value of {key!r} has a secret that pydantic would write as asterisks: "
@@ -97,9 +100,11 @@ class TypedCodec(Codec):
         return text
 
     @override
-    def origin_of_replaced(self, key: str, text: str, value: Any) -> Origin | None:
+    def origin_of_replaced(
+        self, key: str, text: str, value: Any, *, may_be_copy: bool
+    ) -> Origin | None:
         read = self._origins.get(key)
-        if read is not None and read.text == text:
+        if read is not None and read.text == text and (may_be_copy or read.value is value):
             return read
         try:
             old = self.decode(key, text)

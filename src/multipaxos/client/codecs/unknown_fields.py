@@ -5,8 +5,9 @@ As in Protocol Buffers, an unknown field belongs to its *owner*: the object that
 the JSON around it. It is written wherever that object is written, even under another key.
 
 If the owner is not written, a new object of its class in its place inherits the field, as after
-``dataclasses.replace``. In a list, a new object may be a changed copy of any element or of none, so
-only an exact copy inherits. Otherwise the write is refused.
+``dataclasses.replace``, unless it is an exact copy of another object. In a list, a new object may
+be a changed copy of any element or of none, so only an exact copy of the owner inherits. Otherwise
+the write is refused.
 """
 
 import json
@@ -99,10 +100,10 @@ class Origin:
 
     def loss(self, field: Path, reason: str) -> ValueError:
         """Return the error for a write that would drop *field*."""
-        name = "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in field)
         return ValueError(
-            f"writing the value of {self.key!r} would drop `${name}`, which its class lacks here: "
-            f"{reason}. To drop the field on purpose, delete the key, and then assign a new object"
+            f"writing the value of {self.key!r} would drop {name_of(field)}, which its class lacks "
+            f"here: {reason}. To drop the field on purpose, delete the key, and then assign a new "
+            "object"
         )
 
     def _is_aligned(self, path: Path) -> bool:
@@ -125,7 +126,21 @@ class Origin:
         if place is None or self._was_read(new.objects.get(place)):
             return None
         is_alike = type(_at(new.tree, place)) is type(_at(self._known.tree, path))
-        return place if is_alike and _is_same_class(old, new.objects.get(place)) else None
+        if not (is_alike and _is_same_class(old, new.objects.get(place))):
+            return None
+        if self._is_another(path, _at(new.tree, place)):
+            raise self.loss(
+                field, "its place has a copy of another object. Assign that object itself"
+            )
+        return place
+
+    def _is_another(self, path: Path, tree: Any) -> bool:
+        """Tell whether *tree* differs from the record at *path*, and equals another such record."""
+        kind = type(self._known.objects.get(path))
+        if field_names(kind) is None or tree == _at(self._known.tree, path):
+            return False
+        others = (at for at, part in self._known.objects.items() if type(part) is kind)
+        return any(tree == _at(self._known.tree, at) for at in others)
 
     def _place_in(self, parent: Path, path: Path, new: Document, field: Path) -> Path | None:
         """Return the place within *parent* that corresponds to the last step of *path*."""
@@ -149,6 +164,12 @@ class Origin:
 
     def _was_read(self, part: object) -> bool:
         return id(part) in self._known.paths
+
+
+def name_of(field: Path) -> str:
+    """Return the name of *field* for an error message."""
+    steps = (f"[{step}]" if isinstance(step, int) else f".{step}" for step in field)
+    return f"`${''.join(steps)}`"
 
 
 def with_unknown_fields(
