@@ -37,6 +37,7 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ({"peers": "app-0 app-1"}, "neither a host name nor an address"),
         ({"peers": "0.0.0.0"}, "means all of them"),  # noqa: S104
         ({"peers": "10.0.0.1, [2001:db8::1]"}, "use the same kind for all"),
+        ({"peers": [("localhost", 7001)]}, "must be a text, not tuple"),
         ({"peers": 3}, "a text or a list of texts, not int"),
         ({"me": 0}, "me must be a text"),
         ({"secret": None}, "need a secret.*token_hex"),

@@ -116,11 +116,12 @@ while True:
     assert machine.server() not in (None, first)
 
 
-def test_the_thread_of_join_imports_nothing(machine: Machine) -> None:
-    """A child that is forked meanwhile would inherit half a module."""
+def test_the_threads_of_join_and_of_an_election_import_nothing(machine: Machine) -> None:
+    """A child that is forked meanwhile would inherit half a module, and wait for the rest."""
     program = """
-import _thread, os, sys, time
+import _thread, signal, sys, threading
 from multipaxos import join
+from multipaxos.recipes import Election
 
 def note(event, arguments, main=_thread.get_ident()):
     if event == "import" and _thread.get_ident() != main:
@@ -128,13 +129,20 @@ def note(event, arguments, main=_thread.get_ident()):
 
 imported = []
 sys.addaudithook(note)
-store = join(timeout_seconds=100)
-while not os.path.exists(".multipaxos/replica"):
-    time.sleep(0.05)
-print(imported)
+leads = threading.Event()
+election = Election(join(timeout_seconds=100), key="leader")
+election.start(lambda term, stopping: leads.set())
+leads.wait()
+election.stop()
+print("imported:", imported, ".")
+signal.pause()
 """
+    peers = alone(machine)
 
-    assert machine.start("-c", program, peers=alone(machine)).finish() == "[]\n"
+    for _ in ("starts the server", "finds it running"):
+        process = machine.start("-c", program, peers=peers)
+        process.wait_for(" .\n")
+        assert "imported: [] ." in process.printed
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
@@ -280,7 +288,7 @@ def test_a_client_needs_the_secret(machine: Machine) -> None:
 
     client.wait_for("count: 2")
     client.wait_for("this replica is only a client, because extra is not among")
-    stranger.wait_for("unknown CA")
+    stranger.wait_for("secrets differ")
     assert machine.server("client") is None
     with socket.create_connection(("localhost", int(peers.partition(":")[2]))) as plain:
         plain.sendall(b"GET starts\r\n")

@@ -175,8 +175,14 @@ def test_a_blocking_election_refuses_a_coroutine_function(leader: Election) -> N
         leader.start(asyncio.sleep)
 
 
-def test_under_asyncio_the_job_is_cancelled_and_may_clean_up() -> None:
-    """The term lasts until it has done so. A candidate that only waits is withdrawn."""
+def test_under_asyncio_the_job_is_cancelled_and_may_clean_up(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    """
+    The term lasts until it has done so. A candidate that only waits is withdrawn.
+
+    A job that is not async gets an error that says so.
+    """
     cluster = SocketCluster(endpoint := ("10.0.0.1", 7001))
     cluster.name_members(endpoint)
 
@@ -207,6 +213,11 @@ def test_under_asyncio_the_job_is_cancelled_and_may_clean_up() -> None:
 
             assert (seen.get_nowait(), seen.empty()) == ("a", True)
             assert (await ann.leader(), await ann.candidates()) == (None, [])
+
+            ann.start(seen.put_nowait)  # type: ignore[arg-type]
+            await seen.get()
+            await ann.stop()
+            assert "define it with async def" in caplog.text
 
     asyncio.run(main())
     cluster.end()

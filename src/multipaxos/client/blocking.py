@@ -4,6 +4,7 @@ Does a client's network I/O and waiting on a blocking socket.
 Such an I/O layer is called a *shell*; see :mod:`multipaxos.client.shell`.
 """
 
+import encodings.idna  # noqa: F401 - a thread would import it, and a fork meanwhile hangs the child
 import select
 import socket
 import threading

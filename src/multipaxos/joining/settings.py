@@ -102,8 +102,10 @@ def _given(name: str, argument: object, read: Callable[[Any, str], T]) -> T | No
 
 def _split(given: object, what: str) -> list[str]:
     texts = given.split(",") if isinstance(given, str) else given
-    if not (isinstance(texts, list | tuple) and all(isinstance(text, str) for text in texts)):
+    if not isinstance(texts, list | tuple):
         raise ConfigError(f"{what} must be a text or a list of texts, not {type(given).__name__}")
+    if others := [type(text).__name__ for text in texts if not isinstance(text, str)]:
+        raise ConfigError(f"each item of {what} must be a text, not {others[0]}")
     return [text.strip() for text in texts if text.strip()]
 
 

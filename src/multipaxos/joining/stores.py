@@ -110,6 +110,8 @@ def _pool(
     try:
         settings = read_settings(peers, me, secret, directory)
         servers, tls = _servers(settings), _DerivedContext(settings)
+        # This imports more modules. If a thread did that, a child forked meanwhile would hang.
+        client_context(settings)
         pool = Pool(
             name="client",
             servers=servers,

@@ -15,7 +15,7 @@ The leader holds ``<key>/leader``, and each candidate ``<key>/candidates/<name>`
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
-from inspect import iscoroutinefunction
+from inspect import isawaitable, iscoroutinefunction
 from typing import Any, TypeAlias
 
 from typing_extensions import override
@@ -242,8 +242,11 @@ class AsyncElection(BaseElection):
         loop = asyncio.get_running_loop()
 
         async def run(term: int, stopping: Signal) -> None:
+            # Only its result tells a plain function from a lambda that calls a coroutine function.
+            if not isawaitable(work := job(term)):
+                raise TypeError(f"AsyncElection cannot run {job!r}: define it with async def")
             try:
-                await self.runner.work_until(stopping, job(term))
+                await self.runner.work_until(stopping, work)
             except asyncio.CancelledError:
                 if self.runner.caller().cancelling():
                     raise  # Otherwise only the job was cancelled, which is a way to return.
