@@ -81,18 +81,40 @@ def test_limited_users_keep_their_commands(start: Start, tmp_path: Path) -> None
         a.execute_command(*f"SORT own {TIES} STORE d".split())
 
 
+def assert_transaction_is_refused(client: redis.Redis, line: str) -> None:
+    """Check that *line* is refused when it is queued, so that the deletion after it never runs."""
+    with pytest.raises(redis.ResponseError):
+        client.pipeline().execute_command(*line.split()).delete("own").execute()
+    assert client.exists("own"), line
+
+
+def test_a_forbidden_target_aborts_the_transaction(start: Start, tmp_path: Path) -> None:
+    """A user who may select only some databases keeps COPY."""
+    users = "user a on >p ~own* +@all\nuser b on >p ~* +@all -select +select|0"
+    keeper = start(*config(tmp_path, users))
+    a, b = (plain(keeper, username=user, password="p") for user in "ab")
+    a.sadd("own", "x", "y")
+
+    for line in ("COPY own other", f"SORT own {TIES} STORE other", "SORT own GET *->f STORE other"):
+        assert_transaction_is_refused(a, line)
+    b.hset("hash", "x", 1)
+    assert (a.copy("own", "own-copy"), b.copy("hash", "copy", 1)) == (1, 1)
+
+
 def test_full_store_still_deletes_fields(start: Start, cluster: LiveCluster) -> None:
     """It refuses a SORT that stores, as it refuses the command itself."""
     keeper = start()
     client = plain(keeper, protocol=2)
     client.hset("hash", mapping={"x": os.urandom(2**20), "y": 1, "z": os.urandom(2**20)})
-    client.sadd("set", "a", "b")
+    client.sadd("own", "a", "b")
     with connect(cluster.addresses, timeout_seconds=WAIT_SECONDS_MAX) as store:
         store.set_rule("quota_mib", 4)
     keeper.wait(lambda: client.execute_command("CONFIG GET", "maxmemory") == [b"maxmemory", b"1"])
 
     with pytest.raises(redis.OutOfMemoryError):
-        client.execute_command(*f"SORT set {TIES} STORE list".split())
+        client.execute_command(*f"SORT own {TIES} STORE list".split())
+    assert_transaction_is_refused(client, "COPY own other")
+    assert_transaction_is_refused(client, f"SORT own {TIES} STORE list")
     assert client.hdel("hash", "x", "y") == 2
 
 

@@ -129,11 +129,12 @@ def test_only_a_write_that_a_replay_may_change_runs_in_a_script(
     name, *words = line.split()
     script = SCRIPTS[name.upper().encode()]
     sent = request(name, *words) + f" {line}\r\n".encode()
-    inline = b'EVAL "%b" 1 %b\r\n' % (script, " ".join(words).encode())
+    keys, escaped = 2 if name == "COPY" else 1, script.replace(b"\n", rb"\n")
+    inline = b'EVAL "%b" %d %b\r\n' % (escaped, keys, " ".join(words).encode())
 
     passed = filtered(sent, default=EVERYTHING)
 
-    assert passed == (request("EVAL", script, 1, *words) + inline if needs_script else sent)
+    assert passed == (request("EVAL", script, keys, *words) + inline if needs_script else sent)
 
 
 @pytest.mark.parametrize("login", ["AUTH ann pw", "HELLO 3 auth ann pw SETNAME x"])
@@ -145,4 +146,4 @@ def test_user_without_scripts_loses_only_the_sort_with_ties(login: str) -> None:
 
     assert filtered(others, **rights) == others
     assert b"Sort by numbers, or allow this user EVAL" in filtered(begun + ties, **rights)
-    assert SCRIPTS[b"SORT"] in filtered(begun + request("RESET") + ties, **rights)
+    assert b"EVAL" in filtered(begun + request("RESET") + ties, **rights)

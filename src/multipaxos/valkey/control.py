@@ -15,7 +15,7 @@ from typing_extensions import override
 from multipaxos.client.wire import pack
 from multipaxos.valkey.errors import ValkeyError
 from multipaxos.valkey.replication import Dump, Feed, Link, RdbFile, Stream, connect_to, link_errors
-from multipaxos.valkey.results import FIELDS_EXPIRE, REMEDIES, SORT, Rights
+from multipaxos.valkey.results import FIELDS_EXPIRE, REMEDIES, SORT, Rights, allows_script
 from multipaxos.valkey.settings import NO_PINGS, PING_PERIOD, USER
 
 SILENCE_SECONDS_MAX = 30
@@ -224,13 +224,11 @@ class Valkey:
             return False
 
         _, user, *rules = line.split(" ")
-        # A script needs the rights to read and to write its key, and must get both from one rule.
-        is_plain = not any(rule.startswith(("%", "(")) for rule in rules)
         do_fields_expire = await may_run(USER, FIELDS_EXPIRE, *"00000")
         rights = {}
         for name, remedy in REMEDIES.items():
             if (name == SORT or do_fields_expire) and await may_run(user, name.decode(), *"000000"):
-                rights[name] = is_plain and all(
+                rights[name] = allows_script(rules, name) and all(
                     [await may_run(user, *sample.split()) for sample in remedy.needs]
                 )
         return rights

@@ -142,7 +142,9 @@ class RequestFilter:
         if self.stops_scripts and name in _SCRIPTS:
             return end, _begun(count, name + b"_RO")
         if not refusal and name in results.REMEDIES and self._needs_script(words, count):
-            return end, _begun(count + 2, b"EVAL", results.SCRIPTS[name], b"1")
+            return end, _begun(
+                count + 2, b"EVAL", results.SCRIPTS[name], results.REMEDIES[name].keys
+            )
         return end, refusal and _begun(count, refusal)
 
     def _take_inline(self, text: bytes, at: int) -> tuple[int, bytes]:
@@ -152,8 +154,10 @@ class RequestFilter:
         if refusal := self._judge(words, is_whole=True):
             return end, _begun(1, refusal)
         if words and self._needs_script(words, len(words)):
-            begun = b'EVAL "%b" 1' % results.SCRIPTS[words[0].upper()]
-            return end, _INLINE_NAME.sub(begun, line, count=1)
+            name = words[0].upper()
+            script = results.SCRIPTS[name].replace(b"\n", rb"\n")
+            begun = b'EVAL "%b" %b' % (script, results.REMEDIES[name].keys)
+            return end, begun + _INLINE_NAME.sub(b"", line, count=1)
         return end, b""
 
     def _may_use_script(self, name: bytes) -> bool | None:

@@ -11,6 +11,9 @@ Valkey replicates most writes as they were typed. That goes wrong in two ways:
 
 So the keeper runs such a command in a script, which Valkey replicates as the writes that it makes,
 in one transaction. The script gives the command's own reply, and has the client's rights.
+
+In a transaction, the script must be refused as early as the command would be, when it is queued.
+Otherwise the rest of the transaction would run without it.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -19,7 +22,7 @@ from typing import NamedTuple, TypeAlias
 SORT = b"SORT"
 NO_SORT = (
     "a replay would order ties differently. Sort by numbers, or allow this user EVAL, DUMP and "
-    "RESTORE"
+    "RESTORE on all keys, without a selector, %R~ or %W~"
 )
 
 _OVERWRITE_SORTED = """
@@ -37,10 +40,10 @@ return count
 """Stores the sorted list a second time, by value."""
 
 _OVERWRITE_COPY = """
-local copied, target = redis.pcall(name, KEYS[1], unpack(ARGV)), ARGV[1]
+local copied, target = redis.pcall(name, KEYS[1], KEYS[2], unpack(ARGV)), KEYS[2]
 if copied == 1 and redis.call('TYPE', KEYS[1]).ok == 'hash' then
     local with_expired = redis.call('HLEN', KEYS[1])
-    for at = 2, #ARGV do
+    for at = 1, #ARGV do
         if ARGV[at]:upper() == 'DB' then redis.call('SELECT', ARGV[at + 1]) end
     end
     local alive = redis.call('HLEN', target)
@@ -99,16 +102,21 @@ class Remedy(NamedTuple):
     words_min: int
     needs: tuple[str, ...]
     """A sample of each other command that Valkey must have, and that the user must be allowed."""
+    keys: bytes = b"1"
+    """How many of the first arguments are keys. Valkey checks the user's rights on those."""
+    first_line: str = ""
 
 
+_NEEDS_MEMORY = "#!lua\n"
+"""A full Valkey refuses a script that begins like this."""
 _FOR_FIELDS = ("EVAL s 0", "HEXISTS k f")
 _FOR_RESULT = ("EVAL s 0", "DUMP k", "RESTORE k 0 v")
 _FOR_COPY = (*_FOR_RESULT, "TYPE k", "HLEN k", "SELECT 0", "DEL k", "PEXPIRETIME k")
 FIELDS_EXPIRE = "HPERSIST"
 """Without this command, hash fields cannot expire, and only SORT needs its remedy."""
 REMEDIES = {
-    SORT: Remedy(_OVERWRITE_SORTED, 6, _FOR_RESULT),
-    b"COPY": Remedy(_OVERWRITE_COPY, 3, _FOR_COPY),
+    SORT: Remedy(_OVERWRITE_SORTED, 6, _FOR_RESULT, first_line=_NEEDS_MEMORY),
+    b"COPY": Remedy(_OVERWRITE_COPY, 3, _FOR_COPY, keys=b"2", first_line=_NEEDS_MEMORY),
     b"HDEL": Remedy(_SEPARATE_MISSING, 4, _FOR_FIELDS),
     **dict.fromkeys((b"HGETDEL", b"HPERSIST"), Remedy(_SEPARATE_MISSING, 6, _FOR_FIELDS)),
     **dict.fromkeys(
@@ -117,15 +125,23 @@ REMEDIES = {
     ),
 }
 SCRIPTS = {
-    name: f"local name = '{name.decode()}' {' '.join(remedy.script.split())}".encode()
-    for name, remedy in REMEDIES.items()
+    name: f"{one.first_line}local name = '{name.decode()}' {' '.join(one.script.split())}".encode()
+    for name, one in REMEDIES.items()
 }
-"""Each script on one line, so that it also fits into an inline command."""
+"""Each command's whole script."""
 
 Rights: TypeAlias = Mapping[bytes, bool]
 """For each of these commands that a user may run, whether the user may run its script too."""
 NEW_USER: Rights = {SORT: True}
 """What is assumed until the keeper has seen a new user's rights."""
+
+
+def allows_script(rules: Sequence[str], name: bytes) -> bool:
+    """Tell whether ACL *rules* judge the script for *name* as they judge that command itself."""
+    # A script needs the rights to read and to write its keys, and must get both from one rule.
+    differing = ("%", "(", "db=", "+select|") if name == b"COPY" else ("%", "(")
+    # A SORT's script does not declare its target. Its patterns need all keys anyway.
+    return not any(rule.startswith(differing) for rule in rules) and (name != SORT or "~*" in rules)
 
 
 def has_ties(words: Sequence[bytes]) -> bool:
