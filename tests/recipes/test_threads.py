@@ -18,6 +18,7 @@ from tests.client.forked import CAN_FORK, in_child
 
 from multipaxos import Value, connect, recipes
 from multipaxos.client import ClosedError, Watch
+from multipaxos.embedding.event_loop import NotRunningError
 from multipaxos.recipes import (
     AsyncLock,
     Barrier,
@@ -36,6 +37,7 @@ from multipaxos.recipes import (
     lock,
     queue,
     session,
+    succession,
     thread_runner,
 )
 
@@ -255,3 +257,21 @@ def test_each_recipe_has_the_same_methods_under_asyncio() -> None:
         kinds = getattr(recipes, name), getattr(recipes, name.removeprefix("Async"))
         ours, theirs = ({each for each in dir(kind) if each[0] != "_"} for kind in kinds)
         assert ours == theirs, name
+
+
+def test_the_job_that_keeps_a_bell_connected_ends_with_its_store(
+    store: Value, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An embedded server may be stopped before the job's thread has begun."""
+
+    def watch(*_: object, **__: object) -> None:
+        raise NotRunningError("server A is not running: it was stopped")
+
+    bell, runner = succession.Bell("bell", link=1), Lock(store, key="job").runner
+    before = set(threading.enumerate())
+    monkeypatch.setattr(store, "watch", watch)
+
+    runner.job(bell.stay_connected).start()
+    join_recipe_threads(before)
+
+    assert bell.link == 0

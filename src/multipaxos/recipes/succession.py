@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 from typing_extensions import override
 
+from multipaxos.errors import MultipaxosError
 from multipaxos.machines.keyspace.lock_records import HEIR, WAITING, bell_key, record_text
 from multipaxos.machines.state_machine import Command
 from multipaxos.recipes.calls import Call, offer
@@ -39,9 +40,10 @@ class Bell:
     async def stay_connected(self, call: Call) -> None:
         """Watch for as long as heirs keep coming, so that their watches need no new connection."""
         link = 0
-        while link != (link := self.link):
-            call.watch(link, key=self.key)
-            await call.sleep(IDLE_SECONDS)
+        with suppress(MultipaxosError):  # The store has ended, as the heirs' own watches will show.
+            while link != (link := self.link):
+                call.watch(link, key=self.key)
+                await call.sleep(IDLE_SECONDS)
         self.link = 0
 
 
