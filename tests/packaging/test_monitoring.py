@@ -81,7 +81,7 @@ def shown() -> dict[str, set[str]]:
         timeout_seconds=1,
     )
     of_proxy = ProxyReadings(Proxy(around), Mock(trouble=""))
-    port = Port(Primary(host="host", port=1), trust=Mock(), on_accept=Mock(), timeout_seconds=1)
+    port = Port(Primary(host="host", port=1), trust=Mock(), watch=Mock(), timeout_seconds=1)
     of_keeper = KeeperReadings(
         Keeper(Mock(), port, server.log, command="", uses_lease=False), "default"
     )

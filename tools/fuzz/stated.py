@@ -326,7 +326,7 @@ def _malformed(case: Case) -> bool:
     return is_sooner or (is_of_framing and bool(re.search(rb"\0|\r(?!\n)", case.raw)))
 
 
-@_stated("An inline request: 64 KiB")
+@_stated("An inline request (a command sent as a plain line of text): 64 KiB")
 def _long_line(case: Case) -> bool:
     return case.error == "ERR Protocol error: too big inline request"
 
