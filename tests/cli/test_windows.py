@@ -29,7 +29,7 @@ ONLY_FOR_SERVERS = (
     *("__main__", ".runtime.", ".proxy.", ".embedding", ".bench", ".cli.server", ".cli.restore"),
     *(".cli.cluster", ".cli.demo", ".cli.lock", ".cli.watchdog", ".testing", ".patroni.multipaxos"),
     *(".simulation.redis.", ".workloads.redis.", ".front_end.port.", ".valkey."),
-    ".cli.valkey_files",
+    *(".cli.valkey_files", ".joining"),
 )
 """Parts of the names of modules that nobody has to import on Windows."""
 
@@ -107,3 +107,11 @@ theirs.close()
 print(before, _is_readable(ours))
 """
     assert without_posix(tmp_path, code) == "False True\n"
+
+
+@pytest.mark.slow
+def test_join_says_which_systems_it_needs(tmp_path: Path) -> None:
+    """It runs a server."""
+    code = "try: from multipaxos import join\nexcept ImportError as error: print(error)"
+
+    assert "needs Linux or macOS" in without_posix(tmp_path, code)

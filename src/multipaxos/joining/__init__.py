@@ -14,3 +14,8 @@ Reading order:
 5. ``directory``: the files and locks through which all these processes cooperate. ``files`` makes
    the configuration and the keys, and ``relay`` passes the server's log on.
 """
+
+from multipaxos.system.platforms import why_no_servers
+
+if _why := why_no_servers():
+    raise ImportError(f"join does not work on this system: {_why}")
