@@ -284,10 +284,13 @@ def test_a_failing_run_shrinks_to_a_few_calls() -> None:
     assert any(re.search("client-.*(MULTI|EVAL).* -> ", line) for line in run.redis.transcript())
 
 
-def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade() -> None:
+def test_a_blocking_read_in_newer_syntax_may_time_out_before_an_upgrade(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The proxy waits for data before it asks the state machine, which would refuse the syntax."""
     plans = (short("service", seed, faults="calm") for seed in range(99))
-    plan = next(one for one in plans if one.first_version == 7)
+    plan = next(one for one in plans if one.first_version is not None)
+    monkeypatch.setattr(RunPlan, "first_version", 7)  # Plans draw only the latest versions.
     requests = (
         b"XGROUP CREATE x g $ MKSTREAM",
         b"XGROUP CREATECONSUMER x g c",
