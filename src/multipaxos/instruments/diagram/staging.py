@@ -239,15 +239,15 @@ class _Stager:
         if "until" in fields:
             fields = {**fields, "until": fields["until"] - self.index.origin}
         words = NOTES[event.kind](fields) if event.kind in NOTES else None
+        if event.kind == "timer fired" and fields["timer"] == "retransmit":
+            words = self._retransmission(place)
         routine = self._routine_of_note(event)
         is_first_start = event.kind == "started" and event.server not in self._met
         self._met.add(event.server)
         self._live(event)
         if words is None or (is_first_start and fields["memory"]):
             return
-        if event.kind == "timer fired" and fields["timer"] == "retransmit":
-            words = self._retransmission(place)
-        elif event.kind == "saved" and self._is_untold_proposal(place, event):
+        if event.kind == "saved" and self._is_untold_proposal(place, event):
             words = f"has accepted {fields['accepted']} {brief(fields['value'])}"
             yield from self._turn_to(place, fields["instance"], routine)
         elif event.kind == "saved" and not self._must_be_shown(event):

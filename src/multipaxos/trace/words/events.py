@@ -342,10 +342,13 @@ def _timer(fields: Fields) -> str:
 
 _TIMERS = {
     "backoff": "tries again",
-    "retransmit": "repeats its request",
     "election": "seeks mastership",
 }
-"""Notes for timers that fire. The other timers cause events of their own."""
+"""
+Notes for timers that fire. A diagram adds its own note for a retransmission.
+
+The other timers cause events of their own.
+"""
 
 
 EVENTS: Mapping[str, Words] = {
