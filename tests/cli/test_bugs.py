@@ -110,6 +110,15 @@ def test_a_report_points_to_the_harm_and_keeps_three_servers() -> None:
     assert "\nmultipaxos bugs doubled-promise\n" in report
 
 
+@pytest.mark.parametrize(
+    "name, line",
+    [("doubled-promise", "self.promises += 1"), ("stale-last-id", "def answer_from_own_state(")],
+)
+def test_the_code_shows_the_mistake_that_the_story_names(name: str, line: str) -> None:
+    """If a helper makes the mistake, the helper is shown too."""
+    assert line in CliRunner().invoke(main, ["bugs", name]).output
+
+
 def test_the_explorer_leaves_number_one_to_the_master() -> None:
     """An Accept under number 1 needs no promises, so it would be no mistake."""
     report = CliRunner().invoke(main, ["explore", "--bug", "no-phase-one"]).output

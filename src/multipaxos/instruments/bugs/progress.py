@@ -37,9 +37,9 @@ class BacksOffInStep(BaseReplicatedValue):
     """
     Backs off without randomness.
 
-    Mistake: two proposers that collide wait equally long and collide again. Each new number arrives
-    before the other's Accept does, and neither ever finishes, until the network happens to be
-    uneven.
+    Mistake: a proposer gives up its round as soon as it sees a higher Prepare, and tries again
+    after a fixed time. Two proposers that collide wait equally long and collide again. Each new
+    number arrives before the other's Accept, so neither finishes until the network is uneven.
 
     Rule: two proposers can keep each other from finishing for ever; randomness or a distinguished
     proposer must break the tie (Paxos Made Simple, 2.4; Fischer, Lynch and Paterson, Impossibility
@@ -52,8 +52,7 @@ class BacksOffInStep(BaseReplicatedValue):
     @override
     def receive_prepare(self, message: Prepare) -> None:
         super().receive_prepare(message)
-        # To provoke the duel, this proposer also gives up its round as soon as it sees a higher
-        # Prepare. The correct one waits until acceptors refuse it.
+        # The correct proposer keeps its round until acceptors refuse it.
         if LOWEST < self.paxos.proposal_id < message.proposal_id:
             self.round_lost(message)
 

@@ -170,7 +170,7 @@ class AdoptsAnyValue(PaxosInstance):
         return super().receive_promise(message)
 
 
-@bug("doubled-promise", shortest={VALUE_IS_SAFE: (2, 4), AGREEMENT: (6, 839)})
+@bug("doubled-promise", shortest={VALUE_IS_SAFE: (2, 4), AGREEMENT: (6, 859)})
 class CountsPromisesTwice(PaxosInstance):
     """
     Counts promises, not who gave them.
@@ -184,13 +184,20 @@ class CountsPromisesTwice(PaxosInstance):
     Met: in many first implementations: ``promises += 1``.
     """
 
+    promises = 0
+
+    @override
+    def prepare(self) -> Prepare:
+        self.promises = 0
+        return super().prepare()
+
     @override
     def receive_promise(self, message: Promise) -> Accept | None:
-        is_repeated = message.acceptor in self.promised_by
-        missing = self.quorums.acceptors - self.promised_by
-        if is_repeated and missing and message.proposal_id == self.proposal_id:
-            # This has the effect of `promises += 1`. The correct proposer has no counter: it keeps
-            # a set of names, which a repeated promise does not enlarge. So to count the promise
-            # again, add the name of an acceptor that has not promised.
-            self.promised_by.add(min(missing))
-        return super().receive_promise(message)
+        # super() keeps a set of those who have promised, and waits until that set is a quorum.
+        accept = super().receive_promise(message)
+        if message.proposal_id == self.proposal_id and not self.asked_to_accept:
+            self.promises += 1
+            if self.promises >= self.quorums.promise_size and self.value is not None:
+                self.asked_to_accept = True
+                return Accept(proposal_id=self.proposal_id, value=self.value)
+        return accept

@@ -24,8 +24,8 @@ class IgnoresRequestIDs(BaseReplicatedValue):
     Applies a request as often as it is sent.
 
     Mistake: a client that got no answer asks again, through another server; both servers propose
-    the request, and both proposals are chosen. The servers ignore the request's id, so an increment
-    counts twice.
+    the request, and both proposals are chosen. The servers do not remember which request ids they
+    have applied, so an increment counts twice.
 
     Rule: each request is applied once. The client gives it an id, and the state machine remembers
     each client's latest id (Schneider, State Machine Approach, 1990; Viewstamped Replication
@@ -37,13 +37,13 @@ class IgnoresRequestIDs(BaseReplicatedValue):
 
     @override
     def settle(self, update: Update, snapshot: Snapshot) -> bool:
-        """Treat *update* as new, without super()'s check of the sessions."""
+        """Propose *update*, without super()'s check of whether it was applied before."""
         return False
 
     @override
     def resolve(self, resolution: Resolution) -> None:
-        # A session holds a client's latest request id, and super() skips a request that it finds
-        # there. So erase the sessions of this link's writers first: every request then looks new.
+        # Forget the ids. Each client's latest id is in its session, and super() would skip a
+        # request that it finds there.
         if isinstance(resolution.value, Updates):
             repeated = {
                 update.request_id.client

@@ -39,11 +39,10 @@ class SavesAfterSending(BaseReplicatedValue):
 @bug("saved-by-halves", bounds={"writes": 1}, shortest={APPLIED_ONCE: (5, 7)})
 class SavesHalf(BaseReplicatedValue):
     """
-    Saves its votes, and not the value.
+    Saves its position, but not the data.
 
-    Mistake: the position in the chain and the value change together, but are not saved together.
-    Here the value is not saved at all, so a server restarts at link 7 without the result of the
-    links before it.
+    Mistake: the position in the chain and the replicated data change together, but only the
+    position is saved. So a server restarts at link 7 without the result of the links before it.
 
     Rule: the state machine's state is the result of applying all links so far, in order and once
     each (Paxos Made Simple, 3; Schneider, State Machine Approach, 1990).
@@ -57,5 +56,6 @@ class SavesHalf(BaseReplicatedValue):
         if outbox.save is None:
             return outbox
         state = outbox.save.state
+        # The snapshot's value is the replicated data.
         state = replace(state, snapshot=replace(state.snapshot, value=None))
         return replace(outbox, save=replace(outbox.save, state=state))

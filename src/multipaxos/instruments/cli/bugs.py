@@ -134,7 +134,7 @@ def in_words(example: Counterexample) -> str:
 
 
 def code_of(bug: Bug) -> str:
-    """Return the code of *bug* without its docstring, or a note if the source is missing."""
+    """Return the code of *bug* and its helpers, or a note if the source is missing."""
     culprit = bug.culprit
     try:
         source = inspect.getsource(culprit)
@@ -143,4 +143,10 @@ def code_of(bug: Bug) -> str:
     source = source[source.index("\nclass ") + 1 :]  # Its declaration is printed above.
     head, quotes, rest = source.partition('    """')
     _, _, body = rest.partition('"""\n')
-    return (head + body.lstrip("\n")).rstrip() if quotes else source.rstrip()
+    code = head + body.lstrip("\n") if quotes else source
+    helpers = (
+        inspect.getsource(function)
+        for name, function in inspect.getmembers(inspect.getmodule(culprit), inspect.isfunction)
+        if function.__module__.startswith("multipaxos.instruments.bugs.") and f"{name}(" in code
+    )
+    return "\n\n".join((code, *helpers)).rstrip()
