@@ -33,8 +33,9 @@ def test_only_a_mistake_that_the_run_shows_is_named(tmp_path: Path, name: str) -
     [
         (HASTY, "In milestone 1, the most common causes of this are:\n- The proposer sends"),
         ("    def on_propose(self, *_): self.decided(1, None)", "decided null, which no client"),
+        ("    def on_propose(self, *_): pass", "No server has sent a message to any server"),
     ],
-    ids=["common", "null"],
+    ids=["common", "null", "silent"],
 )
 def test_the_report_has_either_the_likely_cause_or_the_common_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, methods: str, said: str

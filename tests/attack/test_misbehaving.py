@@ -18,6 +18,7 @@ from multipaxos.instruments.attack.protocol import Violation
     "source, said",
     [
         ("raise SystemExit(3)", "n1 exited with code 3 before it could answer init."),
+        ("class Server: ...", "With a starter, end your file by calling run(Server)."),
         ('print("Hello!")', "n1 printed something that is not a message: Hello!"),
         ('print("\\x1b[2J")', "not a message: \\x1b[2J"),
         ('print(2 * \'{"src":"","dest":"c0","body":{}}\')', "only one thread print at a time"),
@@ -45,7 +46,7 @@ def test_a_bad_start_is_explained(source: str, said: str) -> None:
         ('self.send("lin-kv", {"type": "read"})', "there is no such node or client"),
         ('self.save("promised", float("-inf"))', "JSON has no Infinity or NaN"),
         ("self.decided(1, chr(0xDCFF))", "text must be valid Unicode"),
-        ("self.decided(0, 1)", "Expected `int` >= 1 - at `$.slot`"),
+        ("self.decided(0, 1)", "slots count from 1"),
         ('self.set_timer("t", "soon")', "at `$.seconds`"),
         ("self.broadcast(body)", "the nodes flood the network"),
         ("self.send(self.name, body)", "and still do not finish"),

@@ -40,7 +40,9 @@ def likely_cause(run: Run) -> str | None:
     causes = [*_decided_null(turns)] if run.setup.workload == "consensus" else []
     if run.violation.rule in (AGREEMENT, LINEARIZABILITY):
         causes = [*_counted_twice(turns), *_answers_an_earlier_life(turns, run), *causes]
-    elif run.violation.rule != PROGRESS:
+    elif run.violation.rule == PROGRESS:
+        causes += _sent_nothing(turns)
+    else:
         return None
     return next(iter(causes), None)
 
@@ -99,6 +101,14 @@ def _answers_an_earlier_life(turns: Sequence[_Turn], run: Run) -> Iterator[str]:
                 f"{node} sent before its crash. After a restart, begin with a ballot above all "
                 "earlier ones, and ignore the answers to any other ballot."
             )
+
+
+def _sent_nothing(turns: Sequence[_Turn]) -> Iterator[str]:
+    if not any(turn.outputs for turn in turns):
+        yield (
+            "No server has sent a message to any server in this run. A server that gets a client's "
+            "request must begin a round, by sending prepare to all servers."
+        )
 
 
 def _decided_null(turns: Sequence[_Turn]) -> Iterator[str]:

@@ -48,6 +48,7 @@ LOG_BYTES_MAX = 256 * MIB
 LOG_BYTES_READ = 64 * 1024
 LAST_LINES = 12
 ADVICE = "It must read its input line by line, and flush its output"
+LOOP_ADVICE = "It must keep reading its input. With a starter, end your file by calling run(Server)"
 NEWLINE_ADVICE = "End each message with a newline"
 LOCKSTEP_ADVICE = 'Is it in an endless loop? It must send "done" to "attack", and flush its output'
 
@@ -229,7 +230,10 @@ class Process:
             how = f"exited with code {code}" if code >= 0 else f"was killed by signal {-code}"
         if self._complaint:
             return self.fault(*self._complaint)
-        return self.fault(DIED, f"{how} before it could {self.awaited}" if self.awaited else how)
+        if self.awaited:
+            how = f"{how} before it could {self.awaited}"
+        has_only_ended = self._child.returncode == 0 and not self._run_bytes
+        return self.fault(DIED, f"{how}. {LOOP_ADVICE}" if has_only_ended else how)
 
     def _log_between(self, start: int, end: int) -> list[str]:
         if start == end:

@@ -92,8 +92,12 @@ class CancelTimer(Struct, tag="cancel_timer"):
 class Decided(Struct, tag="decided"):
     """The node has learned that *slot* holds *value*; None is a no-op."""
 
-    slot: Annotated[int, Meta(ge=1)]
+    slot: int
     value: Any
+
+    def __post_init__(self) -> None:
+        if self.slot < 1:
+            raise ValueError("slots count from 1")
 
 
 class Show(Struct, tag="show"):
