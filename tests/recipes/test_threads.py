@@ -89,6 +89,11 @@ def test_the_examples_hold(module: ModuleType, store: Value) -> None:
         (lambda store: Barrier(store, key="k", parties=1, open_seconds=0), "open_seconds must be"),
         (lambda store: Lock(store).run_once(int, period_seconds=0), "period_seconds must be above"),
         (lambda store: Lock(store).run_once(asyncio.sleep), "Lock cannot run <function sleep"),
+        (
+            lambda store: Lock(store).acquire(5),
+            r"^Lock.acquire\(\) .*\(\*, timeout_seconds=None\)$",
+        ),
+        (lambda store: store.increment(), r"^Value.increment\(\) missing"),
         (AsyncLock, "this store blocks: use Lock instead of AsyncLock"),
     ],
 )

@@ -9,6 +9,7 @@ so the coroutines never suspend, and :func:`blocking` can run them without an ev
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
+from inspect import Signature, signature
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 import hiredis
@@ -36,13 +37,25 @@ def blocking(
     @wraps(method)
     def run(self: Any, /, *arguments: P.args, **options: P.kwargs) -> A:
         try:
-            cast("Coroutine[Any, Any, A]", method(self, *arguments, **options)).send(None)
+            coroutine = method(self, *arguments, **options)
+        except TypeError as error:  # The arguments do not fit. Python names the async class.
+            raise TypeError(_misfit(self, method, error)) from None
+        try:
+            cast("Coroutine[Any, Any, A]", coroutine).send(None)
         except StopIteration as end:
             result: A = end.value
             return result
         raise AssertionError("blocking code awaits only what is done at once")
 
     return run
+
+
+def _misfit(owner: object, method: Callable[..., Any], error: TypeError) -> str:
+    """Return *error* in the name of *owner*'s class, with the arguments that *method* takes."""
+    _, *parameters = signature(method).parameters.values()
+    public = [p.replace(annotation=p.empty) for p in parameters if not p.name.startswith("_")]
+    name = f"{type(owner).__name__}.{method.__name__}"
+    return f"{str(error).replace(method.__qualname__, name)}. Call {name}{Signature(public)}"
 
 
 finish: Callable[[Awaitable[A]], A] = blocking(lambda coroutine: coroutine)
