@@ -4,9 +4,9 @@ import os
 from importlib.util import find_spec
 from pathlib import Path
 
-if not all(map(find_spec, ("composable_paxos", "msgspec", "twisted"))):
+if missing := [name for name in ("composable_paxos", "msgspec", "twisted") if not find_spec(name)]:
     raise SystemExit(
-        "This Python lacks the multipaxos package. In a checkout, run 'make demo' in the folder "
+        f"This Python lacks {', '.join(missing)}. In a checkout, run 'make demo' in the folder "
         "above, then type '. ../.venv/bin/activate' here. README.md has the other ways."
     )
 

@@ -27,6 +27,16 @@ def test_the_folder_holds_the_listed_files_only() -> None:
     assert found == set(FILES)
 
 
+@pytest.mark.parametrize("program", ["server.py", "client.py"])
+def test_a_python_without_the_packages_is_told_what_is_missing(program: str) -> None:
+    """The option -S hides all installed packages."""
+    command = (sys.executable, "-S", "-E", "-B", example_folder() / program, "--help")
+
+    said = subprocess.run(command, capture_output=True, text=True, check=False).stderr
+
+    assert said.startswith("This Python lacks composable_paxos, msgspec, twisted. In a checkout")
+
+
 def test_it_imports_only_the_roles_twisted_and_msgspec() -> None:
     """It owes nothing to the service."""
     imported = set()
