@@ -1,5 +1,6 @@
 """The first server of the built-in cluster founds it for all three, if they share a directory."""
 
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -52,6 +53,43 @@ def test_a_server_that_loses_its_state_does_not_vote_as_before(cluster: Cluster)
     cluster.start("A")
     cluster.run_until_serving()
     assert cluster.ask("GET key", "C") == "value"
+
+
+def first_unsafe_history(cluster: Cluster, *, keeps_tickets: bool) -> str | None:
+    """Try each order of four steps; "A" starts server A once, and "a" deletes its state."""
+    for steps in product("ABCabc", repeat=3):
+        history, lives, chains = "A" + "".join(steps), [], {}
+        lose(cluster, "*")
+        for step in history:
+            uid = step.upper()
+            if step.islower():
+                lose(cluster, f"{uid}.state")
+                chains.pop(uid, None)
+            elif uid not in chains:
+                tickets = {path: path.read_bytes() for path in cluster.directory.glob("*.first")}
+                cluster.start(uid)
+                replica = cluster.servers[uid].replica
+                if not replica.memoryless:
+                    lives.append(replica.durable.birth)
+                    chains[uid] = replica.chain_id
+                cluster.stop(uid)
+                for path, content in tickets.items() if keeps_tickets else ():
+                    path.write_bytes(content)
+            if len(set(lives)) < len(lives) or len(set(chains.values())) > 1:
+                return history
+    return None
+
+
+def test_no_order_of_starts_and_losses_repeats_a_life_or_founds_two_chains(
+    cluster: Cluster,
+) -> None:
+    """A server that began the same life twice would have forgotten its votes."""
+    assert first_unsafe_history(cluster, keeps_tickets=False) is None
+
+
+def test_a_ticket_that_is_kept_lets_a_server_forget_its_votes(cluster: Cluster) -> None:
+    """The search above finds this bug."""
+    assert first_unsafe_history(cluster, keeps_tickets=True) == "ABbB"
 
 
 def test_deleting_all_states_begins_a_new_cluster(cluster: Cluster) -> None:
