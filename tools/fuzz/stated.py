@@ -190,7 +190,7 @@ def _without_a_key(case: Case) -> bool:
     return (case.name, len(case.words)) in (("SET", 1), ("GET", 0))
 
 
-@_stated("A client's own are accepted too, where Redis would refuse them")
+@_stated("They also accept these arguments from a client, whereas Redis would refuse them")
 def _supplied(case: Case) -> bool:
     if not (case.is_on_keys and case.their_error):
         return False
@@ -236,7 +236,7 @@ def _worded(case: Case) -> bool:
     return bool(case.error and case.their_error and is_refused) and not is_of_script
 
 
-@_stated("The errors of these libraries have other words than Redis'")
+@_stated("`struct`, `bit` and `redis` are worded differently")
 def _of_lua(case: Case) -> bool:
     return case.name.startswith("EVAL") and case.error[:4] == case.their_error[:4] != ""
 
@@ -345,7 +345,7 @@ def _are_integers(reply: Any) -> bool:
     return isinstance(items, list) and all(integer(text_of(one)) is not None for one in items)
 
 
-@_stated("come in the order of their bytes, where Redis has the order of insertion")
+@_stated("Redis returns them in the order of insertion")
 def _order(case: Case) -> bool:
     names = "SMEMBERS", "HKEYS", "HVALS", "KEYS", "SUNION", "SINTER", "SDIFF"
     if case.name == "SMEMBERS" and _are_integers(case.ours):
@@ -464,7 +464,7 @@ def _long_number(case: Case) -> bool:
     return case.name in ("LSET", "LREM", "XAUTOCLAIM") and bool(case.errors) and is_long
 
 
-@_stated("A range of bytes is only defined among members with equal scores")
+@_stated("only on a sorted set whose members all have the same score")
 def _unequal_scores(case: Case) -> bool:
     if not ("LEX" in case.name or b"BYLEX" in case.words) or case.errors:
         return False
