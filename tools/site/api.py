@@ -12,8 +12,9 @@ import warnings
 from collections.abc import Iterator
 from dataclasses import is_dataclass
 from importlib import import_module
+from inspect import Parameter
 from pathlib import Path
-from typing import Any
+from typing import Any, Unpack, get_args, get_origin, get_type_hints
 
 from pdoc.doc import Class, Doc, Function, Module, Variable
 
@@ -61,7 +62,8 @@ def pages(root: Path) -> dict[str, str]:
                 links.append(f"[`{name}`]({first})")
                 if first == place:
                     entries += _entry(_described(module, name), module, name)
-            lead = [_markdown(inspect.getdoc(Options))] * (module == "multipaxos.recipes")
+            options = ["### `Options`", _markdown(inspect.getdoc(Options))]
+            lead = options if module == "multipaxos.recipes" else []
             parts += [f"## `{module}`", *lead, *entries] if entries else []
             listing = listing.replace(row[0], f"| `{module}` | {', '.join(links)} |")
         found[f"docs/reference/api-{page}.md"] = "\n\n".join(parts) + "\n"
@@ -101,7 +103,7 @@ def _entry(doc: Doc[Any], module: str, name: str) -> Iterator[str]:
 
 
 def _class(doc: Class, name: str, *, has_members: bool) -> Iterator[str]:
-    members = {key: each for key, each in doc.members.items() if _is_ours(each)}
+    members = {key: _as_called(each, doc) for key, each in doc.members.items() if _is_ours(each)}
     if isinstance(start := members.get("__init__"), Function):
         yield _code(_signature(start, name, None).replace("def ", "class ", 1))
     else:
@@ -123,6 +125,14 @@ def _class(doc: Class, name: str, *, has_members: bool) -> Iterator[str]:
             yield _markdown(member.docstring)
 
 
+def _as_called(member: Doc[Any], owner: Class) -> Doc[Any]:
+    """Describe the method that a caller gets. pdoc would describe a descriptor around it."""
+    method = getattr(owner.obj, member.name, None)
+    if inspect.isfunction(method) and method is not inspect.getattr_static(owner.obj, member.name):
+        return Function(member.modulename, member.qualname, method, member.taken_from)
+    return member
+
+
 def _is_ours(member: Doc[Any]) -> bool:
     return member.taken_from[0].startswith(OURS)
 
@@ -131,14 +141,21 @@ def _signature(doc: Function, name: str, function: object) -> str:
     """Return the signature of *doc*. A blocking *function* may only wrap a coroutine function."""
     signature = doc.signature_without_self if "." in doc.qualname else doc.signature
     parameters = [each for each in signature.parameters.values() if each.name[0] != "_"]
+    if parameters and get_origin(parameters[-1].annotation) is Unpack:
+        (options,) = get_args(parameters.pop().annotation)
+        parameters += [
+            Parameter(key, Parameter.KEYWORD_ONLY, default=..., annotation=annotation)
+            for key, annotation in get_type_hints(options).items()
+        ]
     begin = f"{'async def' if inspect.iscoroutinefunction(function) else 'def'} {name}"
     return begin + _short(str(signature.replace(parameters=parameters)))
 
 
 def _short(text: str) -> str:
     """Leave out the modules of types, and call a recipe's first argument what the manual does."""
-    text = text.replace(repr(Source), "Store | Session")
-    return re.sub(r"\b(?:[a-z_]\w*\.)+(?=[A-Z])|~(?=[A-Z])", "", text)
+    text = re.sub(r"<class '([\w.]+)'>", r"\1", text).replace("= Ellipsis", "= ...")
+    text = re.sub(r"\b(?:[a-z_]\w*\.)+(?=[A-Z])|~(?=[A-Z])", "", text)
+    return re.sub(f"'?{re.escape(Source)}'?", "Store | Session", text)
 
 
 def _code(text: str) -> str:

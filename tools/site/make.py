@@ -22,6 +22,8 @@ LOOK = ROOT / "src/multipaxos/instruments/lab/static/look.css"
 
 OTHERS = ("CONTRIBUTING.md", "CHANGELOG.md", "benchmarks/README.md")
 """Pages that the menu has below its last heading."""
+TO_CODE = re.compile(r"(?<=\]\()[\w./]+\.py(?=\))")
+"""The target of a link to a source file. The site shows each such file as a page."""
 
 
 def main() -> int:
@@ -32,7 +34,11 @@ def main() -> int:
     folders = "example", "example/store", "spec", "benchmarks", "tools/celery"
     documents += [ROOT / folder / "README.md" for folder in folders]
     for path in documents:
-        put(source / path.relative_to(ROOT), as_site(path.read_text(encoding="utf-8")))
+        text = path.read_text(encoding="utf-8")
+        put(source / path.relative_to(ROOT), as_site(text))
+        for link in TO_CODE.findall(text):
+            name = (path.parent / link).resolve().relative_to(ROOT)
+            put(source / f"{name}.md", as_page(name))
     for name, text in api.pages(ROOT).items():
         put(source / name, text)
     shutil.copytree(ROOT / "docs/pictures", source / "docs/pictures")
@@ -63,8 +69,15 @@ def type_and_colours() -> str:
     return found[0]
 
 
+def as_page(name: Path) -> str:
+    """Return a page that shows the source file *name*, and that the search leaves out."""
+    code = (ROOT / name).read_text(encoding="utf-8")
+    return f"---\nsearch:\n  exclude: true\n---\n\n# `{name}`\n\n`````python\n{code}`````\n"
+
+
 def as_site(text: str) -> str:
     """Return a document in the site's Markdown."""
+    text = TO_CODE.sub(r"\g<0>.md", text)
     # What stands behind a fence's language is for the tests.
     text = re.sub(r"^(\s*```+\w+) .*$", r"\1", text, flags=re.MULTILINE)
     # The site's own switch chooses between light and dark, not only the system.
@@ -86,7 +99,9 @@ def menu() -> str:
     for group in pages.split("\n## ")[1:]:
         heading = group.partition("\n")[0]
         links = re.findall(r"^\| \[(.+?)\]\((.+?)\)", group, flags=re.MULTILINE)
-        groups.append({heading: [{title: within_root(page)} for title, page in links]})
+        groups.append(
+            {heading: [{title.replace("`", ""): within_root(page)} for title, page in links]}
+        )
     reference = [{title: f"docs/reference/api-{page}.md"} for title, page in api.PAGES.items()]
     groups.append({"API reference": reference})
     groups.append({"Contribute": list(OTHERS)})
