@@ -63,6 +63,12 @@ MISTAKES = {
             'self.save("promised", body["ballot"])': "pass",
         },
     ),
+    "one ballot for all servers": Mistake(1, 4, {"[self.round, self.name]": '[self.round, ""]'}),
+    "late promise changes the value": Mistake(
+        2,
+        60,
+        {" or len(self.promises) >= self.majority": "", "== self.majority": ">= self.majority"},
+    ),
     "read answered from the local copy": Mistake(
         5,
         1,

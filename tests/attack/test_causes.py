@@ -14,6 +14,9 @@ NAMED = {
     "duplicated promise counted twice": "seems to count it twice",
     "duplicated vote counted twice": "seems to count it twice",
     "promise from before a crash counted": "sent before its crash",
+    "number reused after a restart": "Save the last round",
+    "one ballot for all servers": "ballots that no other server uses",
+    "late promise changes the value": "Choose the value once for each ballot",
 }
 
 

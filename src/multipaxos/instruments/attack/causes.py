@@ -1,10 +1,11 @@
 """
 Names the likely cause of a failed run, where its steps show one.
 
-Nothing here knows what the messages mean. But a shrunk run has only the steps that its failure
-needs, so a suspicious delivery that is still in it is probably to blame.
+Apart from the course's ``accept``, nothing here knows what the messages mean. But a shrunk run has
+only the steps that its failure needs, so a suspicious delivery in it is probably to blame.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
@@ -39,7 +40,12 @@ def likely_cause(run: Run) -> str | None:
     turns = _turns(run)
     causes = [*_decided_null(turns)] if run.setup.workload == "consensus" else []
     if run.violation.rule in (AGREEMENT, LINEARIZABILITY):
-        causes = [*_counted_twice(turns), *_answers_an_earlier_life(turns, run), *causes]
+        causes = [
+            *_counted_twice(turns),
+            *_answers_an_earlier_life(turns, run),
+            *_two_values_for_a_ballot(turns),
+            *causes,
+        ]
     elif run.violation.rule == PROGRESS:
         causes += _sent_nothing(turns)
     else:
@@ -64,17 +70,20 @@ def _turns(run: Run) -> list[_Turn]:
 
 
 def _counted_twice(turns: Sequence[_Turn]) -> Iterator[str]:
-    """Find a message that a node got twice, and that it only counted when it first came."""
-    counted = set()
+    """Find a message that a node got twice while it was still waiting for a majority of them."""
+    counts = defaultdict[tuple[str, int, str], set[tuple[str, str]]](set)
     for turn in turns:
         if (message := turn.message) is not None:
-            seen = message.dest, turn.life, message.src, canonical(message.body)
+            counted = counts[message.dest, turn.life, message.kind]
+            seen = message.src, canonical(message.body)
             if seen in counted:
                 yield (
                     f"{message.dest} got {message.src}'s '{label(message)}' twice, and seems to "
                     "count it twice. Count servers, not messages: keep a set of the senders."
                 )
-            if not turn.outputs:
+            if turn.outputs:
+                counted.clear()  # It had a majority, so acting on a repetition would be no mistake.
+            else:
                 counted.add(seen)
 
 
@@ -103,6 +112,27 @@ def _answers_an_earlier_life(turns: Sequence[_Turn], run: Run) -> Iterator[str]:
             )
 
 
+def _two_values_for_a_ballot(turns: Sequence[_Turn]) -> Iterator[str]:
+    """Find two ``accept`` messages that differ only in their value."""
+    firsts: dict[str, tuple[_Turn, Message]] = {}
+    for turn, accept in ((each, output) for each in turns for output in each.outputs):
+        if accept.kind != "accept" or not {"ballot", "value"} <= accept.body.keys():
+            continue
+        earlier, first = firsts.setdefault(canonical(accept.body | {"value": None}), (turn, accept))
+        if canonical(first.body) == canonical(accept.body):
+            continue
+        if earlier.step.node != turn.step.node:
+            advice = "Give each server ballots that no other server uses."
+        elif earlier.life != turn.life:
+            advice = "Save the last round, and begin above it after a restart."
+        else:
+            advice = "Choose the value once for each ballot, and ignore later promises."
+        yield (
+            f"{earlier.step.node} sent '{label(first)}', and {turn.step.node} sent "
+            f"'{label(accept)}'. A ballot must stand for one value. {advice}"
+        )
+
+
 def _sent_nothing(turns: Sequence[_Turn]) -> Iterator[str]:
     if not any(turn.outputs for turn in turns):
         yield (
@@ -115,6 +145,7 @@ def _decided_null(turns: Sequence[_Turn]) -> Iterator[str]:
     for output in (output for turn in turns for output in turn.outputs):
         if output.kind == "decided" and output.body.get("value") is None:
             yield (
-                f"{output.src} decided null, which no client proposed. See that a server sends "
-                "accept only with a value: its own, or one that a promise has reported."
+                f"{output.src} decided null, which no client proposed. Send accept only with a "
+                "value: your own, or one that a promise has reported. Then report the value that "
+                "a majority has accepted."
             )

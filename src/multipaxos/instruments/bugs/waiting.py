@@ -29,6 +29,7 @@ def answer_from_own_state(prefix: str, node: Any) -> None:
     submit = node.requests.submit
 
     def answer_first(asked: RequestID, command: Command, on_outcome: Any, **how: Any) -> None:
+        # A server makes the requests for its waiting clients under names that begin with "pop".
         if not (asked.client.startswith("pop") and command[0].startswith(prefix)):
             submit(asked, command, on_outcome, **how)
             return
