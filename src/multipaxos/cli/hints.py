@@ -44,7 +44,7 @@ def _why_waiting(uid: str, awaited: list[str]) -> str | None:
     missing = ", ".join(awaited)
     return (
         f"waiting: server {uid} has no state yet, and has not heard from {missing}. "
-        f"A new cluster needs all its servers for its first start: start {missing}."
+        f"Start {missing}: a server without state cannot tell by itself whether the cluster is new."
     )
 
 
