@@ -116,8 +116,8 @@ def test_the_first_logs_open(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("file", ["A.state", "B.sqlite3", "old.backup"])
-@pytest.mark.parametrize("commit, database", [("8e1856b0", 0), ("19d17d22", 15)])
-def test_the_first_collections_and_databases_open(
+@pytest.mark.parametrize("commit, database", [("8e1856b0", 0), ("19d17d22", 15), ("418bc40b", 15)])
+def test_old_collections_and_databases_open(
     file: str, commit: str, database: int, tmp_path: Path
 ) -> None:
     """With their pages, and the changes since the checkpoint; see make_collections.py."""
