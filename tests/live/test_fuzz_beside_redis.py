@@ -58,10 +58,7 @@ def test_only_an_unstated_difference_is_a_finding(
         return 2
 
     kind, counts = played(way, redis)
-    assert (
-        kind,
-        counts["stated: come in the order of their bytes, where Redis has the order of insertion"],
-    ) == ("", 2)
+    assert (kind, counts["stated: Redis returns them in the order of insertion"]) == ("", 2)
 
     monkeypatch.setattr(COMMANDS["APPEND"], "function", lazy_append)
     assert played(way, redis)[0].startswith("GET differs from Redis")
