@@ -94,6 +94,7 @@ def test_the_examples_hold(module: ModuleType, store: Value) -> None:
             r"^Lock.acquire\(\) .*\(\*, timeout_seconds=None\)$",
         ),
         (lambda store: store.increment(), r"^Value.increment\(\) missing"),
+        (lambda store: store.status(1), r"^Value.status\(\) .* Call Value.status\("),
         (AsyncLock, "this store blocks: use Lock instead of AsyncLock"),
     ],
 )

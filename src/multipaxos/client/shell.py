@@ -9,7 +9,7 @@ so the coroutines never suspend, and :func:`blocking` can run them without an ev
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import wraps
-from inspect import Signature, signature
+from inspect import Signature, getmembers, signature
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 import hiredis
@@ -39,7 +39,7 @@ def blocking(
         try:
             coroutine = method(self, *arguments, **options)
         except TypeError as error:  # The arguments do not fit. Python names the async class.
-            raise TypeError(_misfit(self, method, error)) from None
+            raise TypeError(_misfit(type(self), run, error)) from None
         try:
             cast("Coroutine[Any, Any, A]", coroutine).send(None)
         except StopIteration as end:
@@ -50,11 +50,12 @@ def blocking(
     return run
 
 
-def _misfit(owner: object, method: Callable[..., Any], error: TypeError) -> str:
-    """Return *error* in the name of *owner*'s class, with the arguments that *method* takes."""
+def _misfit(owner: type, method: Callable[..., Any], error: TypeError) -> str:
+    """Return *error* under the name that *method* has in *owner*, with the arguments it takes."""
     _, *parameters = signature(method).parameters.values()
     public = [p.replace(annotation=p.empty) for p in parameters if not p.name.startswith("_")]
-    name = f"{type(owner).__name__}.{method.__name__}"
+    names = (name for name, member in getmembers(owner) if member is method)
+    name = f"{owner.__name__}.{next(names, method.__name__)}"
     return f"{str(error).replace(method.__qualname__, name)}. Call {name}{Signature(public)}"
 
 
