@@ -9,10 +9,10 @@ import pytest
 from tests.servers.cluster import Cluster
 
 from multipaxos.joining import relay
-from multipaxos.joining.companion import Companion, changes_of_members
-from multipaxos.joining.directory import LOG, Locks, Note
+from multipaxos.joining.directory import LOG, Locks, ServerStatus
 from multipaxos.joining.entries import Entry
 from multipaxos.joining.relay import relay_log
+from multipaxos.joining.reporter import StatusReporter, changes_of_members
 
 
 @pytest.fixture
@@ -82,9 +82,9 @@ def test_the_log_names_the_command_that_finishes_an_upgrade(
     """The cluster stays at its version until then."""
     cluster = Cluster(version=9)
 
-    Companion(tmp_path, Entry("A"), [*map(Entry, "ABC")], Note(has_ended=False)).follow(
-        cluster.server
-    )
+    StatusReporter(
+        tmp_path, Entry("A"), [*map(Entry, "ABC")], ServerStatus(has_ended=False)
+    ).follow(cluster.server)
     cluster.run(15)
 
     assert f"'multipaxos upgrade finish --config {tmp_path}/cluster.toml'" in caplog.text
@@ -96,7 +96,7 @@ def test_founding_alone_beyond_loopback_is_a_warning(
     """Each replica behind one name could be doing the same."""
     server = Cluster(uids="A", starts=False).build("A")
 
-    Companion(tmp_path, Entry("A"), (Entry("A"),), Note()).follow(server)
+    StatusReporter(tmp_path, Entry("A"), (Entry("A"),), ServerStatus()).follow(server)
 
     assert "founds a new cluster, with A as its only voter" in caplog.text
     server.stop()

@@ -10,7 +10,7 @@ Reading order:
 1. ``stores``: ``join`` and ``join_async``, and ``settings``, which checks their arguments.
 2. ``entries``: the names on the list, and ``identity``: which of them is this replica.
 3. ``replica``: the thread in each of the program's processes that keeps the server running.
-4. ``launch`` starts the server's process, ``background``. There, ``companion`` reports on it.
+4. ``launch`` starts the server's process, ``background``. There, ``reporter`` reports on it.
 5. ``directory``: the files and locks through which all these processes cooperate. ``files`` makes
    the configuration and the keys, and ``relay`` passes the server's log on.
 """

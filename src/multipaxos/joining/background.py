@@ -15,7 +15,14 @@ from contextlib import suppress
 from pathlib import Path
 from threading import Thread
 
-from multipaxos.joining.directory import SERVER, USERS, Locks, Note, read_note, write_note
+from multipaxos.joining.directory import (
+    SERVER,
+    USERS,
+    Locks,
+    ServerStatus,
+    read_status,
+    write_status,
+)
 from multipaxos.system.clock import boot_seconds
 
 ORDER_VARIABLE = "MULTIPAXOS_JOINED"
@@ -40,15 +47,19 @@ def main() -> int:
     else:
         return 0
     fingerprint = order["fingerprint"]
-    note = Note(fingerprint, "is starting", read_note(directory).failure, has_ended=False)
-    write_note(directory, note)
+    status = ServerStatus(
+        fingerprint, "is starting", read_status(directory).failure, has_ended=False
+    )
+    write_status(directory, status)
     Thread(target=_stop_when_unused, args=(locks, USERS + fingerprint), daemon=True).start()
     try:
-        from multipaxos.joining.companion import serve  # noqa: PLC0415 - only the winner needs it
+        from multipaxos.joining.reporter import serve  # noqa: PLC0415 - only the winner needs it
 
-        return serve(directory, order, note)
+        return serve(directory, order, status)
     except Exception as error:
-        write_note(directory, Note(fingerprint, failure=f"{type(error).__name__}: {error}"))
+        write_status(
+            directory, ServerStatus(fingerprint, failure=f"{type(error).__name__}: {error}")
+        )
         raise
 
 

@@ -21,7 +21,7 @@ RELAY = 1
 USERS = 2
 """Each process that wants a server shares the lock on this byte plus its settings' fingerprint."""
 
-CONFIG, LOG, NOTE, OWNER = "cluster.toml", "server.log", "server.note", "replica"
+CONFIG, LOG, STATUS, OWNER = "cluster.toml", "server.log", "server.note", "replica"
 """The names of the files. The owner is the entry to which the directory belongs."""
 STOPPED_SUFFIX = ".stopped"
 """The file with the server's uid and this suffix says why a restart would not help."""
@@ -78,7 +78,7 @@ class Locks:
         return False
 
 
-class Note(NamedTuple):
+class ServerStatus(NamedTuple):
     """What the newest server of a directory says about itself."""
 
     fingerprint: int = 0
@@ -93,19 +93,21 @@ class Note(NamedTuple):
     """Whether it has ended because it is neither on the list nor a member."""
 
 
-def read_note(directory: Path) -> Note:
-    """Return the note in *directory*, or an empty note. Another release may have written it."""
+def read_status(directory: Path) -> ServerStatus:
+    """Return the status in *directory*, or an empty status. Another release may have written it."""
     try:
-        fields = json.loads((directory / NOTE).read_bytes())
-        return Note(**{name: fields[name] for name in Note._fields if name in fields})
+        fields = json.loads((directory / STATUS).read_bytes())
+        return ServerStatus(
+            **{name: fields[name] for name in ServerStatus._fields if name in fields}
+        )
     except (OSError, ValueError, TypeError):
-        return Note()
+        return ServerStatus()
 
 
-def write_note(directory: Path, note: Note) -> None:
-    """Replace the note in *directory*, if the disk allows that."""
+def write_status(directory: Path, status: ServerStatus) -> None:
+    """Replace the status in *directory*, if the disk allows that."""
     with suppress(OSError):
-        write_file(directory / NOTE, json.dumps(note._asdict()).encode(), is_durable=False)
+        write_file(directory / STATUS, json.dumps(status._asdict()).encode(), is_durable=False)
 
 
 def read_line(path: Path) -> str:

@@ -21,13 +21,13 @@ from multipaxos.client.value import Value
 from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.directory import CONFIG
 from multipaxos.joining.files import client_context
-from multipaxos.joining.replica import Replica
 from multipaxos.joining.settings import CLUSTER, Settings, Texts, read_settings
+from multipaxos.joining.supervisor import Supervisor
 
 if TYPE_CHECKING:
     from multipaxos.client.async_value import AsyncValue
 
-_replicas: dict[Path, Replica] = {}
+_replicas: dict[Path, Supervisor] = {}
 """This process's replica for each directory. A second would release the locks of the first."""
 
 
@@ -120,7 +120,7 @@ def _pool(
             make_shell=lambda: make_shell(tls),
         )
         key = settings.directory.resolve()
-        replica = _replicas.get(key) or _replicas.setdefault(key, Replica(settings))
+        replica = _replicas.get(key) or _replicas.setdefault(key, Supervisor(settings))
         replica.use(settings, pool)
     except ConfigError as error:
         raise BadArgumentError(str(error)) from None

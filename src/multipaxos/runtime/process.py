@@ -50,7 +50,7 @@ The exit code that tells a service manager not to restart the server, because th
 """
 
 
-class Companion(Protocol):
+class StatusReporter(Protocol):
     """Code that runs in a server's process, and reports on the server to whoever started it."""
 
     def follow(self, server: Server) -> None:
@@ -60,7 +60,7 @@ class Companion(Protocol):
         """Take note that the server could not start, or has halted. A restart may not help."""
 
 
-def run_server(options: ServerOptions, companion: Companion | None = None) -> int:
+def run_server(options: ServerOptions, reporter: StatusReporter | None = None) -> int:
     """
     Run one server until a signal, or a fault, ends it; return the process's exit code.
 
@@ -68,7 +68,7 @@ def run_server(options: ServerOptions, companion: Companion | None = None) -> in
     """
     save_addresses()
     print_log(options.uid, options.log_format)
-    process = _Process(options, companion)
+    process = _Process(options, reporter)
     process.end_at_signals()
     process.manager.begin()
     gc.collect()
@@ -94,8 +94,8 @@ def run_server(options: ServerOptions, companion: Companion | None = None) -> in
 class _Process:
     """The process around a server: its reactor, output and shutdown."""
 
-    def __init__(self, options: ServerOptions, companion: Companion | None = None) -> None:
-        self._companion = companion
+    def __init__(self, options: ServerOptions, reporter: StatusReporter | None = None) -> None:
+        self._reporter = reporter
         self.manager = ServiceManager(os.environ, os.getpid(), self._complain)
         self.options = replace(options, owns_process=True)
         self.reactor: Any = import_reactor()
@@ -127,8 +127,8 @@ class _Process:
                 self.console.print(Text(f"  {caution}", style=WAITS_STYLE))
             server.start()
             self.manager.follow(server, self.reactor)
-            if self._companion is not None:
-                self._companion.follow(server)
+            if self._reporter is not None:
+                self._reporter.follow(server)
             if self.options.takes_faults:
                 self.console.print(Text("  started for the lab: messages may be lost on purpose"))
             if self.options.takes_faults or self.options.ends_with_input:
@@ -192,8 +192,8 @@ class _Process:
         shown = shown.removeprefix(f"server {uid} ")
         sys.stderr.write(f"Server {uid} stops: {shown}\n")
         self.manager.say(f"Stopped: {shown}")
-        if self._companion is not None:
-            self._companion.failed(shown, is_for_good=self._is_halted_for_good)
+        if self._reporter is not None:
+            self._reporter.failed(shown, is_for_good=self._is_halted_for_good)
         return exit_code
 
     @property

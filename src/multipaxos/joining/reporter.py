@@ -14,9 +14,8 @@ from multipaxos.joining.directory import (
     CONFIG,
     OWNER,
     STOPPED_SUFFIX,
-    Note,
     write_file,
-    write_note,
+    write_status,
 )
 from multipaxos.joining.entries import Entry, look_up
 from multipaxos.joining.files import write_files
@@ -36,7 +35,7 @@ RETIREMENT_LOOKS = 5
 """A removed server stays this long, because the others need it until they decide one more link."""
 
 
-def serve(directory: Path, order: Mapping[str, Any], note: Note) -> int:
+def serve(directory: Path, order: Mapping[str, Any], status: ServerStatus) -> int:
     """Write the files for the settings in *order*, run their server, and return its exit code."""
     own, entries = Entry(*order["own"]), tuple(Entry(*each) for each in order["entries"])
     settings = Settings(entries=entries, me=own, secrets=order["secrets"], directory=directory)
@@ -52,9 +51,9 @@ def serve(directory: Path, order: Mapping[str, Any], note: Note) -> int:
         is_quiet=True,
         is_brief=True,
     )
-    companion = Companion(directory, own, entries, note)
-    code = run_server(options, companion)
-    companion.ended()
+    reporter = StatusReporter(directory, own, entries, status)
+    code = run_server(options, reporter)
+    reporter.ended()
     return code
 
 
@@ -69,13 +68,15 @@ def _where_to_listen(own: Entry, entries: Sequence[Entry]) -> str | None:
     return ALL_ADDRESSES[4]
 
 
-class Companion:
-    """Keeps the note of the server *own* up to date, and logs what its operator has to do."""
+class StatusReporter:
+    """Keeps the status of the server *own* up to date, and logs what its operator has to do."""
 
-    def __init__(self, directory: Path, own: Entry, entries: Sequence[Entry], note: Note) -> None:
+    def __init__(
+        self, directory: Path, own: Entry, entries: Sequence[Entry], status: ServerStatus
+    ) -> None:
         """Begin with a server that has not started yet."""
         self._directory, self._own, self._entries = directory, own, entries
-        self._note = note
+        self._status = status
         self._looks = 0
         self._needless_looks = 0
         """How many looks in a row have found that the server is neither listed nor a member."""
@@ -105,16 +106,16 @@ class Companion:
 
     def ended(self) -> None:
         """Note that the server has ended, unless that is noted with a reason."""
-        if not self._note.has_ended:
+        if not self._status.has_ended:
             self._tell(trouble="", has_ended=True)
 
     def _tell(self, **changes: Any) -> None:
-        before, self._note = self._note, self._note._replace(**changes)
-        if self._note != before:
-            write_note(self._directory, self._note)
+        before, self._status = self._status, self._status._replace(**changes)
+        if self._status != before:
+            write_status(self._directory, self._status)
 
     def _look(self, server: Server) -> None:
-        if self._note.has_ended:
+        if self._status.has_ended:
             return
         server.reactor.callLater(LOOK_SECONDS, lambda: self._look(server))
         why_not = server.why_not_ready()

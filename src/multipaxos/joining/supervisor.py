@@ -14,7 +14,7 @@ from weakref import WeakSet
 
 from multipaxos.client.pool import Pool
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.directory import LOG, RELAY, SERVER, USERS, Locks, read_note
+from multipaxos.joining.directory import LOG, RELAY, SERVER, USERS, Locks, read_status
 from multipaxos.joining.entries import Entry, listed
 from multipaxos.joining.files import write_files
 from multipaxos.joining.identity import NoVoter, check_owner, check_startable, find_own, owner_of
@@ -37,7 +37,7 @@ HELD_UP_SECONDS = 60.0
 log = logging.getLogger("multipaxos")
 
 
-class Replica:
+class Supervisor:
     """The part that this process plays in the replica with the directory of *settings*."""
 
     def __init__(self, settings: Settings) -> None:
@@ -91,12 +91,12 @@ class Replica:
         """Say what is wrong with this replica's server, for the error of a call."""
         if self._trouble or not isinstance(self._own, Entry):
             return self._trouble
-        note, server = read_note(self._directory), f"this replica's server, {self._own.uid},"
-        if note.failure:
-            return f"{server} has stopped: {note.failure.rstrip('.')}"
+        status, server = read_status(self._directory), f"this replica's server, {self._own.uid},"
+        if status.failure:
+            return f"{server} has stopped: {status.failure.rstrip('.')}"
         if not self._has_server:
             return f"{server} does not run: see {self._directory / LOG}"
-        return note.trouble and f"{server} {note.trouble}"
+        return status.trouble and f"{server} {status.trouble}"
 
     def _write_files_for_commands(self, settings: Settings) -> None:
         """Give the operator's commands their files, even if no server is going to run."""
@@ -173,7 +173,7 @@ class Replica:
             self._runs_since = boot_seconds()
             if self._own is not None and not self._children:  # Another process has started it.
                 self._back_off()
-        elif not read_note(self._directory).has_ended:
+        elif not read_status(self._directory).has_ended:
             self._say(logging.WARNING, "this replica's server was killed, and is started again")
 
     def _watch(self) -> None:
@@ -181,7 +181,7 @@ class Replica:
         if seconds > STEADY_SECONDS and self._pause_seconds > PAUSE_SECONDS:
             self._pause_seconds, self._said = PAUSE_SECONDS, set()
         is_long = seconds > HELD_UP_SECONDS
-        if is_long and read_note(self._directory).fingerprint != self._settings.fingerprint:
+        if is_long and read_status(self._directory).fingerprint != self._settings.fingerprint:
             text = (
                 "this replica's server still has another list, secret or release, because a "
                 f"process that was started with them still uses {self._directory}"
@@ -193,8 +193,12 @@ class Replica:
         self._look_at = boot_seconds() + LOOKUP_SECONDS
         settings = self._settings
         own = self._own = find_own(settings)
-        note = read_note(self._directory)
-        if isinstance(own, Entry) and note.is_retired and note.fingerprint == settings.fingerprint:
+        status = read_status(self._directory)
+        if (
+            isinstance(own, Entry)
+            and status.is_retired
+            and status.fingerprint == settings.fingerprint
+        ):
             own = self._own = NoVoter(f"{own} is neither on the list nor a member")
         if isinstance(own, NoVoter):
             self._look_at += CLIENT_LOOKUP_SECONDS * own.is_certain
