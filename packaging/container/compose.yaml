@@ -23,7 +23,7 @@ services:
       interval: 30s
       start_period: 60s
       start_interval: 2s
-    volumes: ["./cluster.toml:/etc/multipaxos/cluster.toml:ro", "a:/var/lib/multipaxos"]
+    volumes: ["./cluster.toml:/etc/multipaxos/cluster.toml:ro", "state-a:/var/lib/multipaxos"]
     ports: ["127.0.0.1:7001:7001"]
   b:
     <<: *server
@@ -31,7 +31,7 @@ services:
     healthcheck:
       <<: *healthcheck
       test: [CMD, multipaxos, status, B, --config, /etc/multipaxos/cluster.toml]
-    volumes: ["./cluster.toml:/etc/multipaxos/cluster.toml:ro", "b:/var/lib/multipaxos"]
+    volumes: ["./cluster.toml:/etc/multipaxos/cluster.toml:ro", "state-b:/var/lib/multipaxos"]
     ports: ["127.0.0.1:7002:7001"]
   c:
     <<: *server
@@ -39,10 +39,11 @@ services:
     healthcheck:
       <<: *healthcheck
       test: [CMD, multipaxos, status, C, --config, /etc/multipaxos/cluster.toml]
-    volumes: ["./cluster.toml:/etc/multipaxos/cluster.toml:ro", "c:/var/lib/multipaxos"]
+    volumes: ["./cluster.toml:/etc/multipaxos/cluster.toml:ro", "state-c:/var/lib/multipaxos"]
     ports: ["127.0.0.1:7003:7001"]
 
+# Compose would take a name of one letter for a Windows drive.
 volumes:
-  a:
-  b:
-  c:
+  state-a:
+  state-b:
+  state-c:

@@ -1,12 +1,17 @@
 """The files for containers: what they name exists, and each fits the others."""
 
+import json
 import re
 import shlex
+import subprocess
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
+import pytest
 import yaml
 from tests.docs.commands import check_command
-from tests.docs.documents import ROOT
+from tests.docs.documents import ROOT, all_blocks
 
 from multipaxos.configuration.config import ServerConfig, load_config
 
@@ -60,6 +65,33 @@ def test_each_service_of_the_compose_file_runs_its_server() -> None:
         assert (hosts_of(servers[uid]), ports_of(servers[uid])) == ({name}, PORTS)
         assert (CONTAINER / config[0]).exists()
         assert arguments[arguments.index("--config") + 1] == health[-1] == config[1]
-        assert state == [name, arguments[arguments.index("--state-dir") + 1]]
-        assert name in compose["volumes"]
+        assert state == [f"state-{name}", arguments[arguments.index("--state-dir") + 1]]
+        assert state[0] in compose["volumes"]
         assert "image" not in service, "three builds would race for one tag"
+
+
+def compose_command() -> list[str]:
+    """Return the command of Compose 2 or newer, or skip the test."""
+    for words in (["docker", "compose"], ["docker-compose"]):
+        with suppress(OSError, subprocess.CalledProcessError):
+            asked = subprocess.run([*words, "version", "--short"], capture_output=True, check=True)
+            if not asked.stdout.startswith(b"1."):
+                return words
+    pytest.skip("needs Docker Compose 2: install docker-compose from Debian 13 or conda-forge")
+
+
+def test_compose_accepts_each_of_our_files(tmp_path: Path) -> None:
+    """That includes the files in the manual. It needs no engine."""
+    compose, files = compose_command(), [*ROOT.glob("packaging/**/compose.yaml")]
+    (tmp_path / "secret.env").touch()
+    for block in all_blocks():
+        if block.kind == "yaml compose":
+            files.append(tmp_path / f"{Path(block.document).stem}-{block.line}.yaml")
+            files[-1].write_text(block.text, encoding="utf-8")
+
+    assert len(files) >= 2
+    for file in files:
+        read = subprocess.check_output([*compose, "--file", file, "config", "--format", "json"])
+        for service in json.loads(read)["services"].values():
+            # Compose takes "a:/data" for a Windows path, which only the engine refuses.
+            assert all(mount["target"].startswith("/") for mount in service.get("volumes", ()))
