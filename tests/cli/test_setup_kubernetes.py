@@ -106,11 +106,28 @@ def test_only_a_new_configuration_restarts_the_pods() -> None:
     assert spec_of("StatefulSet")["template"] != first["template"]
 
 
+@pytest.mark.parametrize(
+    "image, fields",
+    [
+        ("multipaxos:1", {"newName": "multipaxos", "newTag": "1"}),
+        ("example.org:5000/mp", {"newName": "example.org:5000/mp"}),
+        ("mp:1.10@sha256:ab", {"newName": "mp", "newTag": "1.10", "digest": "sha256:ab"}),
+    ],
+)
+def test_the_image_s_tag_is_not_part_of_its_name(image: str, fields: dict[str, str]) -> None:
+    """Otherwise kustomize turns multipaxos:1 into multipaxos:1:1."""
+    run(f"setup main --kubernetes store --image {image}")
+
+    own = yaml.safe_load(Path("main/kustomization.yaml").read_text())
+    assert own["images"] == [{"name": "multipaxos", **fields}]
+    assert f'"{image}"' in Path("main/pods/restore.yaml").read_text()
+
+
 def test_the_files_that_the_manual_names_follow_the_operator_s_image() -> None:
     """The operator's own file stays as it was edited."""
     run(SET_UP)
     own = Path("main/kustomization.yaml")
-    own.write_text(text := own.read_text().replace(':1"', '", newTag: v2'))
+    own.write_text(text := own.read_text().replace('newTag: "1"', "newTag: v2"))
 
     run("setup main")
 

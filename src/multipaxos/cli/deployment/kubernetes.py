@@ -59,6 +59,15 @@ class Place:
         """Return the name of *pod*, which resolves in all namespaces."""
         return f"{pod}.multipaxos.{self.namespace}.svc"
 
+    def kustomization(self) -> str:
+        """Return the first version of the operator's own file."""
+        # Kustomize renames twice, so a newName of "multipaxos:1" would become "multipaxos:1:1".
+        tagged, _, digest = self.image.partition("@")
+        name = re.sub(r":[^:/]*$", "", tagged)
+        parts = {"newName": name, "newTag": tagged[len(name) + 1 :], "digest": digest}
+        fields = ", ".join(f'{key}: "{text}"' for key, text in parts.items() if text)
+        return self.filled(KUSTOMIZATION, image_fields=fields)
+
     def filled(self, name: str, **more: object) -> str:
         """Return the template *name* for this place."""
         return Template(template(name)).safe_substitute(vars(self), **more)

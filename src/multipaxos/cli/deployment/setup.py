@@ -169,7 +169,7 @@ def _begin(folder: Path, hosts: Mapping[str, list[str]], options: Mapping[str, A
         place = kubernetes.Place(options["namespace"], options["image"])
         hosts = {pod: [place.host_of(pod)] for pod in kubernetes.FIRST_PODS}
         state_dir = kubernetes.STATE_DIRECTORY
-        files[kubernetes.KUSTOMIZATION] = place.filled(kubernetes.KUSTOMIZATION).encode()
+        files[kubernetes.KUSTOMIZATION] = place.kustomization().encode()
     servers = _with_hosts({}, hosts, options).values()
     has_host_names = not all(_is_numeric(server.peer.host) for server in servers)
     text = plan.new_config(cluster, state_dir=state_dir, has_host_names=has_host_names)

@@ -4,7 +4,7 @@ kind: Kustomization
 namespace: "$namespace"
 resources: [pods/secret.yaml, pods/servers.yaml]
 images:
-  - {name: multipaxos, newName: "$image"}
+  - {name: multipaxos, $image_fields}
 patches:
   - target: {kind: StatefulSet}
     patch: |
