@@ -8,12 +8,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from math import inf
-from typing import TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from typing_extensions import override
 
+from multipaxos.client.lookup import host_named
 from multipaxos.client.servers import Endpoint
 from multipaxos.client.shell import RECEIVE_BYTES, Shell
+from multipaxos.client.tls_errors import is_about_tls
 from multipaxos.system.forking import let_go
 
 A = TypeVar("A")
@@ -23,9 +25,20 @@ ConnectStreams: TypeAlias = Callable[[Endpoint], Awaitable[Streams]]
 """A function that opens streams to a host and port, or raises OSError."""
 
 
-async def connect_streams(server: Endpoint) -> Streams:
-    """Open streams to *server*."""
-    return await asyncio.open_connection(*server)
+async def connect_streams(server: Endpoint, **options: Any) -> Streams:
+    """Open streams to *server*, with these *options* of :func:`asyncio.open_connection`."""
+    host, port = host_named(server[0]), server[1]
+    lookup, patience = host.look_up()
+    if not lookup.done():
+        await at_most(patience, asyncio.wrap_future(lookup))
+    *others, last = host.addresses()
+    for address in others:
+        try:
+            return await asyncio.open_connection(address, port, **options)
+        except OSError as error:
+            if is_about_tls(error):
+                raise  # The server is there, and the next address would hide this cause.
+    return await asyncio.open_connection(last, port, **options)
 
 
 async def at_most(seconds: float, work: Awaitable[A]) -> A | None:

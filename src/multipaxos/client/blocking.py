@@ -4,16 +4,16 @@ Does a client's network I/O and waiting on a blocking socket.
 Such an I/O layer is called a *shell*; see :mod:`multipaxos.client.shell`.
 """
 
-import encodings.idna  # noqa: F401 - a thread would import it, and a fork meanwhile hangs the child
 import select
 import socket
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from typing_extensions import override
 
+from multipaxos.client.lookup import host_named
 from multipaxos.client.servers import Endpoint
 from multipaxos.client.shell import RECEIVE_BYTES, Shell
 from multipaxos.system.clock import boot_seconds
@@ -118,7 +118,11 @@ def open_in_time(server: Endpoint, seconds: float) -> socket.socket:
     which can be very slow when the network fails.
     """
     deadline = boot_seconds() + seconds
-    addresses = _look_up(server, seconds)
+    host = host_named(server[0])
+    lookup, patience = host.look_up()
+    with suppress(TimeoutError):
+        lookup.result(min(seconds, patience))
+    addresses = host.addresses()
     failure: OSError = TimeoutError()
     while addresses and (left := deadline - boot_seconds()) > 0:
         share = left / len(addresses)
@@ -127,30 +131,6 @@ def open_in_time(server: Endpoint, seconds: float) -> socket.socket:
         except OSError as error:
             failure = error
     raise failure
-
-
-def _look_up(server: Endpoint, seconds: float) -> list[str]:
-    """Return the IP addresses of *server*, or an empty list if DNS takes longer than *seconds*."""
-    found: list[Any] = []
-
-    def ask(flags: int = 0) -> None:
-        try:
-            found[:] = socket.getaddrinfo(*server, type=socket.SOCK_STREAM, flags=flags)
-        except (OSError, UnicodeError) as error:
-            found[:] = [error]
-
-    ask(socket.AI_NUMERICHOST)
-    if isinstance(found[0], Exception):
-        found.clear()
-        thread = threading.Thread(target=ask, daemon=True)
-        try:
-            thread.start()
-            thread.join(seconds)
-        except RuntimeError:
-            ask()  # No thread can start while Python exits, so look up without a timeout.
-    if found and isinstance(found[0], Exception):
-        raise found[0]
-    return [socket.getnameinfo(one[4], socket.NI_NUMERICHOST)[0] for one in found]
 
 
 def _is_readable(connected: socket.socket) -> bool:

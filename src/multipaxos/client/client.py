@@ -29,6 +29,7 @@ from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import finish
 from multipaxos.client.wire import Request, outcome_of, pack, refusal_of
 from multipaxos.system.clock import boot_seconds
+from multipaxos.system.forking import notice_fork
 
 HEARING_SECONDS = 1.0
 """How long a voting member may take to answer a probe before it counts as absent."""
@@ -84,7 +85,7 @@ class Client:
         self._connect = connect
         self._session = ClientSession(
             check_name(client_id, "client_id", ID_LENGTH_MAX),
-            Servers(servers, identities),
+            Servers(servers, identities, uses_dns=connect is socket.create_connection),
             BlockingShell(connect),
             rng=Random(),
             sequence=sequence,
@@ -96,11 +97,13 @@ class Client:
     @property
     def client_id(self) -> str:
         """The name of this client in its requests."""
+        notice_fork()
         return self._session.name
 
     @property
     def sequence(self) -> int:
         """The sequence number of this client's newest request."""
+        notice_fork()
         return self._session.sequence
 
     def propose(self, value: str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> Outcome:
@@ -231,6 +234,7 @@ class Client:
 
     def close(self) -> None:
         """Close the connection. The next request opens a new one."""
+        notice_fork()
         self._session.shell.close()
         self._session.shell = BlockingShell(self._connect)
 

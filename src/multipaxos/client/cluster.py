@@ -83,7 +83,7 @@ def pool_for(  # noqa: PLR0913 - it takes the arguments of connect
     record = record or ChainRecord(None if config is None else config.path, endpoints)
     return Pool(
         name=check_name(name),
-        servers=Servers(endpoints, identities, record),
+        servers=Servers(endpoints, identities, record, uses_dns=not opens_itself),
         password=own_password if password is None else password,
         user=user,
         database=check_database(0 if database is None else database),

@@ -34,7 +34,7 @@ from multipaxos.machines.pipelines import (
 )
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import escapes, value_of
-from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.forking import notice_fork, tell_after_fork
 
 UNDER_WAY_MAX = 2
 """
@@ -145,6 +145,7 @@ class Coalescer(ABC, Generic[C]):
 
     async def execute(self, command: Command, timeout_seconds: float) -> Outcome:
         """Return the outcome of *command*."""
+        notice_fork()
         deadline = self._pool.seconds() + timeout_seconds
         if self._is_solitary() or not can_share(command):
             return await self._execute_alone(command, deadline)

@@ -19,7 +19,7 @@ from multipaxos.client.servers import Servers
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import Shell
 from multipaxos.system.clock import boot_seconds
-from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.forking import notice_fork, tell_after_fork
 
 A = TypeVar("A")
 
@@ -114,6 +114,7 @@ class Pool:
 
         Raises NotReachableError if all sessions stay busy until the *deadline*.
         """
+        notice_fork()
         with self.lock:
             session = self.idle.pop() if self.idle else None
         session = session or await self._find_session(deadline)
@@ -208,6 +209,7 @@ class Pool:
 
     def close(self) -> None:
         """Close all sessions, including those with a request in flight."""
+        notice_fork()
         with self.lock:
             self.is_closed = True
             shells = tuple(self.shells)

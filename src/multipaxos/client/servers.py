@@ -88,6 +88,8 @@ class Servers:
         endpoints: Sequence[Endpoint],
         identities: Mapping[Endpoint, Identity] | None = None,
         record: ChainRecord | None = None,
+        *,
+        uses_dns: bool = False,
     ) -> None:
         """
         Store the *endpoints*; the first one will be tried first.
@@ -95,6 +97,8 @@ class Servers:
         *identities* says which server is expected at each endpoint.
         """
         self._identities = dict(identities or {})
+        self.uses_dns = uses_dns
+        """Whether the client looks up the hosts, and not a connection function of the program."""
         self.record = record
         """
         The file in which the client notes each recovery or restore of the cluster, so that it still

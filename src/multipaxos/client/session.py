@@ -26,6 +26,7 @@ from multipaxos.client.errors import (
     RefusedError,
 )
 from multipaxos.client.fixed_texts import ErrorKind, kind_of
+from multipaxos.client.lookup import refresh
 from multipaxos.client.master_route import MOVE_SECONDS_MAX, MOVE_SHARE_MAX, MasterRoute
 from multipaxos.client.member_list import MemberList, read_member_list
 from multipaxos.client.request_state import RequestState
@@ -45,7 +46,7 @@ from multipaxos.client.wire import (
 from multipaxos.configuration.password import spellings
 from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.machines.state_machine import Command
-from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.forking import notice_fork, tell_after_fork
 
 IDLE_SECONDS_MAX = 1.0
 """
@@ -223,6 +224,7 @@ class ClientSession:
 
     async def meet_first(self, *, deadline: float) -> None:
         """Make sure that a server is connected, trying each one at most once."""
+        notice_fork()
         attempts = self._attempts(deadline)
         reasons, has_tls_failed = [], False
         for servers_left in reversed(range(len(self.servers.endpoints))):
@@ -279,6 +281,8 @@ class ClientSession:
         is_recent = self.seconds() - self._heard_at <= IDLE_SECONDS_MAX
         if is_usable and is_recent and not (is_due or must_pack):
             return
+        if self.servers.uses_dns:
+            refresh(host for host, _ in self.servers.given if host != server[0])
         if not is_usable:
             self.server = None
             await self.shell.open(server, deadline)

@@ -28,7 +28,7 @@ from multipaxos.client.errors import ClosedError, RefusedError
 from multipaxos.client.pool import Pool
 from multipaxos.client.watching import Change, Position, Target, Watching
 from multipaxos.configuration.limits import END_OF_LINK
-from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.forking import notice_fork, tell_after_fork
 
 NARROW_MAX = 6
 """
@@ -210,6 +210,7 @@ class Subscription:
 
     def __init__(self, pool: Pool, link: int, key: Text | None, prefix: Text | None) -> None:
         """Watch *key*, or all keys with *prefix*, for changes after log entry number *link*."""
+        notice_fork()
         what = key if prefix is None else prefix
         text = "" if what is None else as_texts([what])[0]
         if not isinstance(text, str):
@@ -249,6 +250,7 @@ class Subscription:
 
         Raises ClosedError if the watch or its client is closed.
         """
+        notice_fork()
         seconds = self._pool.seconds
         try:
             while not isinstance(found := self._take(), Change):
@@ -314,6 +316,7 @@ class Subscription:
 
     def close(self) -> None:
         """End the watch, and wake any caller that is waiting for its next change."""
+        notice_fork()
         with self._pool.lock:
             self._is_closed = True
             if self.stream is not None:

@@ -4,7 +4,6 @@ TLS connections: the client verifies the server, and shows its own certificate o
 Only a client that uses TLS imports this module.
 """
 
-import socket
 import ssl
 from abc import ABC, abstractmethod
 from contextlib import suppress
@@ -56,16 +55,17 @@ class Context(ABC):
     def current(self) -> ssl.SSLContext:
         """Return the context for a new connection."""
 
-    def open_socket(self, server: Endpoint, timeout_seconds: float) -> socket.socket:
+    def open_socket(self, server: Endpoint, timeout_seconds: float) -> ssl.SSLSocket:
         """Open a TLS socket."""
         with open_in_time(server, timeout_seconds) as opened:
             return self.current().wrap_socket(opened, server_hostname=server[0])
 
     async def open_streams(self, server: Endpoint) -> "Streams":
         """Open TLS streams."""
-        import asyncio  # noqa: PLC0415 - blocking clients do without
+        from multipaxos.client import asynchronous  # noqa: PLC0415 - blocking clients do without
 
-        return await asyncio.open_connection(*server, ssl=self.current())
+        context = self.current()
+        return await asynchronous.connect_streams(server, ssl=context, server_hostname=server[0])
 
 
 class RenewedContext(Context):

@@ -22,7 +22,7 @@ from multipaxos.embedding.local_watch import LocalWatch
 from multipaxos.embedding.replicated_value import Options, ReplicatedValue
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.system.clock import boot_seconds
-from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.forking import notice_fork, tell_after_fork
 
 A = TypeVar("A")
 
@@ -68,6 +68,7 @@ class BlockingReplicatedValue(BlockingMethods):
 
     def stop(self) -> None:
         """Stop the server and its thread. Open requests have an unknown outcome."""
+        notice_fork()
         if (thread := self._thread) is not None:
             self._run(self._value.stop)
             self._thread = None
@@ -194,6 +195,7 @@ class _LoopThread:
 
     def run(self, work: Callable[[], Awaitable[A]]) -> A:
         """Await *work* in the loop, and block until it is done."""
+        notice_fork()
         if threading.current_thread() is self._thread:
             raise NotRunningError("on_change and on_halt cannot call the server: use watch instead")
 

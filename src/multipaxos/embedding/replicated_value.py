@@ -50,7 +50,7 @@ from multipaxos.runtime.ports import (
 )
 from multipaxos.runtime.server import Server
 from multipaxos.system.clock import boot_seconds
-from multipaxos.system.forking import Children, tell_after_fork
+from multipaxos.system.forking import Children, notice_fork, tell_after_fork
 from multipaxos.text_file import user_path
 
 _log = logging.getLogger("multipaxos")
@@ -292,6 +292,7 @@ class ReplicatedValue(AsyncMethods):
         First it finishes the requests that it has, and a master hands over to another server. That
         takes a second at most.
         """
+        notice_fork()
         server, event_loop = self.server, self._event_loop
         if event_loop is None:
             return
@@ -345,6 +346,7 @@ class ReplicatedValue(AsyncMethods):
     @property
     def is_running(self) -> bool:
         """Whether the server is running."""
+        notice_fork()
         return self.server is not None and not self.server.driver.halted
 
     # -- asking ------------------------------------------------------------------------------------
@@ -435,6 +437,7 @@ class ReplicatedValue(AsyncMethods):
         return await reconfigure(own, change, force=force, patience_seconds=patience_seconds)
 
     def _running(self) -> tuple[Server, EventLoop]:
+        notice_fork()
         if self.server is None or self._event_loop is None or self.server.driver.halted:
             raise self._not_running()
         self._event_loop.check_thread()

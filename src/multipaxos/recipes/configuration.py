@@ -24,6 +24,7 @@ from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.calls import Call, Job, log
 from multipaxos.recipes.leases import logging_errors
 from multipaxos.recipes.recipe import Recipe, Source
+from multipaxos.system.forking import notice_fork, restart_after_fork
 
 V = TypeVar("V", default=Any)
 
@@ -40,9 +41,7 @@ def _restart_all() -> None:
         restart()
 
 
-if hasattr(os, "register_at_fork"):
-    # Hooks run in this order, so those of the clients and of threading have run before.
-    os.register_at_fork(after_in_child=_restart_all)
+restart_after_fork(_restart_all)
 
 
 class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
@@ -148,6 +147,7 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
         return self.copy().values()
 
     def _current(self) -> Mapping[str, str]:
+        notice_fork()
         if (locks := self._first_use) is not None:
             with locks.setdefault(os.getpid(), threading.Lock()):
                 if self._first_use is not None:
@@ -254,6 +254,7 @@ class Configuration(BaseConfiguration[V]):
 
     def close(self) -> None:
         """Stop following changes; the view keeps its last values."""
+        notice_fork()
         follower, self._first_use = self._follower, None
         self._stop()
         if follower is not None:

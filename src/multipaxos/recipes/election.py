@@ -29,6 +29,7 @@ from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.lock_record import holder_in
 from multipaxos.recipes.ownership import Fenced, with_asker
+from multipaxos.system.forking import notice_fork
 
 PAUSE_SECONDS = 1.0
 """The pause between the end of a job and the next campaign. It gives others their turn."""
@@ -144,6 +145,7 @@ class BaseElection(Fenced):
 
     def _begin(self, job: _Job, start: Callable[[Coroutine[Any, Any, None]], object]) -> None:
         """Begin to campaign for *job*, in the thread or task that *start* returns."""
+        notice_fork()
         with self._lock:
             if self._career is not None:
                 raise RuntimeError(f"the election {self.key!r} has a job already: stop it first")
@@ -152,6 +154,7 @@ class BaseElection(Fenced):
 
     def _end(self) -> Any:
         """Tell the job and all campaigns to end; return the job's thread or task, if any."""
+        notice_fork()
         with self._lock:
             career = self._career
         if career is not None:

@@ -34,7 +34,7 @@ from multipaxos.recipes.calls import (
 )
 from multipaxos.recipes.crowds import Signal
 from multipaxos.recipes.lock_record import text_of_hold
-from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.forking import notice_fork, tell_after_fork
 
 RENEWALS_PER_LEASE = 4
 """A hold is renewed after a quarter of its lease, and given up when only a quarter is left."""
@@ -156,6 +156,7 @@ class Leases:
 
     def is_held(self, hold: Hold | None) -> bool:
         """Tell whether *hold* can be trusted now. Once it cannot, it never can again."""
+        notice_fork()
         return hold is not None and self._holds.get(hold.key) is hold and self.now() < hold.ends_at
 
     def find(self, key: str) -> Hold | None:
@@ -290,6 +291,7 @@ class Leases:
 
     def start_keeper(self) -> None:
         """Make sure that the keeper runs for as long as anything is held."""
+        notice_fork()
         with self._lock:
             if self._keeper is not None or not self._holds:
                 return

@@ -19,7 +19,7 @@ from multipaxos.recipes.calls import Call
 from multipaxos.recipes.leases import Hold
 from multipaxos.recipes.line import Blocked, Line
 from multipaxos.recipes.recipe import KeyedRecipe, Options, Source
-from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.forking import notice_fork, tell_after_fork
 
 M = TypeVar("M")
 
@@ -69,6 +69,7 @@ class Owned(KeyedRecipe, ABC):
 
     def _own(self) -> Hold | None:
         """Return the caller's newest hold, even if it is lost."""
+        notice_fork()
         caller = self.runner.caller()
         owners = reversed(self._owners.copy().items())
         return next((hold for hold, owner in owners if owner() is caller), None)

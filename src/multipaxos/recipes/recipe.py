@@ -16,6 +16,7 @@ from multipaxos.recipes.calls import Call, Runner, is_outage, log
 from multipaxos.recipes.crowds import Gate
 from multipaxos.recipes.leases import Hold, Leases, OnDoubt, OnLost
 from multipaxos.recipes.thread_runner import ThreadRunner
+from multipaxos.system.forking import notice_fork
 
 Source: TypeAlias = "BlockingMethods | AsyncMethods | Runner | Recipe"
 """What a recipe is built on: a store or a session. The simulator passes a runner."""
@@ -120,6 +121,7 @@ class Recipe:
         return self.leases.is_in_doubt
 
     def _call(self, timeout_seconds: float | None = None) -> Call:
+        notice_fork()
         gate = self.runner.calls if self.is_paced else Gate(1, self.runner.signal)
         return Call(self.runner, gate, timeout_seconds)
 

@@ -4,9 +4,14 @@ Keeps a forked process from sharing its parent's connections, client ids and loc
 A fork copies all memory but only the calling thread, and work in progress continues only in the
 parent. So objects that own a connection, an id or a lock register here to be reset in the child,
 before anything else runs there.
+
+A fork in C, as uWSGI makes, skips Python's hooks. So whatever is about to use such an object calls
+:func:`notice_fork` first.
 """
 
 import os
+import threading
+from collections.abc import Callable
 from contextlib import suppress
 from io import FileIO
 from typing import Protocol
@@ -21,11 +26,32 @@ class Forked(Protocol):
 
 
 _registered: WeakSet[Forked] = WeakSet()
+_restarts: list[Callable[[], None]] = []
+_process = os.getpid()
+"""The process to which the registered objects belong."""
+_reset_began_in = _process
+"""Keeps a finalizer or a signal handler from beginning a second reset within the first."""
+_resetting: dict[int, threading.RLock] = {}
+"""A lock for each process, because the lock of the parent may have been held at the fork."""
 
 
 def tell_after_fork(one: Forked) -> None:
     """Call ``one.after_fork()`` in each child process, for as long as *one* exists."""
+    notice_fork()  # An object that the child has made must not be reset with the inherited objects.
     _registered.add(one)
+
+
+def restart_after_fork(restart: Callable[[], None]) -> None:
+    """Call *restart* in each child process, once all objects are reset and may be used again."""
+    _restarts.append(restart)
+
+
+def notice_fork() -> None:
+    """Reset all objects, if this process was forked without Python's hooks and has not done so."""
+    if os.getpid() != _process:
+        with _resetting.setdefault(os.getpid(), threading.RLock()):
+            if os.getpid() != _reset_began_in:
+                _reset_all()
 
 
 def let_go(descriptor: int) -> None:
@@ -67,8 +93,13 @@ class Children:
 
 
 def _reset_all() -> None:
+    global _process, _reset_began_in  # noqa: PLW0603 - they describe the process
+    _reset_began_in = os.getpid()
     for one in tuple(_registered):
         one.after_fork()
+    _process = os.getpid()
+    for restart in _restarts:
+        restart()
 
 
 if hasattr(os, "register_at_fork"):  # Platforms without it have no fork.

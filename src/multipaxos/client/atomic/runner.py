@@ -26,7 +26,7 @@ from multipaxos.errors import MultipaxosError
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts.sizes import TOO_LARGE
 from multipaxos.system.clock import boot_seconds
-from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.forking import notice_fork, tell_after_fork
 
 COMMIT_SHARE = 0.1
 """The last part of a call's time is left for the answer to its commit."""
@@ -98,6 +98,7 @@ class Runner(ABC):
         self, function: Callable[..., Any], arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> Call:
         """Begin a call with a run on no data, which shows what to read first."""
+        notice_fork()
         seconds = self.store.timeout_seconds
         deadline = self._now() + seconds
         call = Call(

@@ -1,0 +1,92 @@
+"""
+Looks up the servers' host names in threads, and remembers their addresses for the whole process.
+
+So a call need not wait for a slow name server, an answer that comes late serves the next attempt,
+and a failed lookup leaves the known addresses in use.
+"""
+
+import encodings.idna  # noqa: F401 - a thread would import it, and a fork meanwhile hangs the child
+import socket
+import threading
+from collections.abc import Iterable
+from concurrent.futures import Future
+from contextlib import suppress
+from copy import copy
+from math import inf
+
+from multipaxos.system.clock import boot_seconds
+from multipaxos.system.forking import tell_after_fork
+
+ANSWER_SECONDS = 0.1
+"""How long a new connection waits for a lookup, if it could use the known addresses instead."""
+REFRESH_SECONDS = 10.0
+"""How often a client that is in use looks up the servers to which it is not connected."""
+
+
+class Host:
+    """What this process knows about the host with this *name*, which may be a numeric address."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+        self._known: tuple[str, ...] = ()
+        with suppress(OSError, UnicodeError):
+            self._known = _addresses_of(name, socket.AI_NUMERICHOST)
+        self._is_numeric = bool(self._known)
+        self._failure: Exception = TimeoutError()
+        self.asked_at = -inf
+        """When the newest lookup began."""
+        self.after_fork()
+        tell_after_fork(self)
+
+    def after_fork(self) -> None:
+        """Stop waiting for the parent's thread."""
+        self._lookup: Future[None] = Future()
+        self._lookup.set_result(None)
+
+    def look_up(self) -> tuple[Future[None], float]:
+        """Begin a lookup, unless one is running. Return it, and how long it is worth a wait."""
+        if self._lookup.done() and not self._is_numeric:
+            lookup: Future[None] = Future()
+            lookup.set_running_or_notify_cancel()  # A caller that gives up must not cancel it.
+            try:
+                threading.Thread(target=self._ask, args=(lookup,), daemon=True).start()
+            except RuntimeError:
+                self._ask(lookup)  # No thread can start while Python exits.
+            self._lookup, self.asked_at = lookup, boot_seconds()
+        seconds = max(0.0, self.asked_at + ANSWER_SECONDS - boot_seconds())
+        return self._lookup, seconds if self._known else inf
+
+    def addresses(self) -> list[str]:
+        """Return the addresses of the newest answer. If there never was any, raise the reason."""
+        if not self._known:
+            raise copy(self._failure)
+        return [*self._known]
+
+    def _ask(self, lookup: Future[None]) -> None:
+        try:
+            self._known = _addresses_of(self._name)
+        except (OSError, UnicodeError) as error:
+            self._failure = error
+        finally:
+            lookup.set_result(None)
+
+
+_hosts: dict[str, Host] = {}
+
+
+def host_named(name: str) -> Host:
+    """Return what is known about the host *name*."""
+    return _hosts.get(name) or _hosts.setdefault(name, Host(name))
+
+
+def refresh(names: Iterable[str]) -> None:
+    """Look up *names* in the background, so that a failover can do without DNS."""
+    for host in map(host_named, names):
+        if boot_seconds() >= host.asked_at + REFRESH_SECONDS:
+            host.look_up()
+
+
+def _addresses_of(name: str, flags: int = 0) -> tuple[str, ...]:
+    found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM, flags=flags)
+    numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
+    return tuple(socket.getnameinfo(where, numeric)[0] for *_, where in found)
