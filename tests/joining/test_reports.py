@@ -9,10 +9,11 @@ import pytest
 from tests.servers.cluster import Cluster
 
 from multipaxos.joining import relay
-from multipaxos.joining.directory import LOG, Locks, ServerStatus
+from multipaxos.joining.directory import LOG, Locks, ServerStatus, read_status
 from multipaxos.joining.entries import Entry
 from multipaxos.joining.relay import relay_log
 from multipaxos.joining.reporter import StatusReporter, changes_of_members
+from multipaxos.runtime.ports import NotStartedError
 
 
 @pytest.fixture
@@ -100,3 +101,18 @@ def test_founding_alone_beyond_loopback_is_a_warning(
 
     assert "founds a new cluster, with A as its only voter" in caplog.text
     server.stop()
+
+
+def test_a_server_does_not_start_with_the_list_of_another_cluster(tmp_path: Path) -> None:
+    """A voter that has merely left the list starts, because the quorum may need it."""
+    server = Cluster().server
+
+    def check(names: str) -> None:
+        entries = [*map(Entry, names)]
+        StatusReporter(tmp_path, Entry("A"), entries, ServerStatus()).check(server)
+
+    check("CX")
+    assert not read_status(tmp_path).is_retired
+    with pytest.raises(NotStartedError, match="nor any member of its cluster is among X, Y"):
+        check("XY")
+    assert read_status(tmp_path).is_retired

@@ -1,6 +1,7 @@
 """The arguments of ``join``, and the names and keys that follow from them."""
 
 import ssl
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +35,7 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ({"peers": "app-0, APP-0:7001"}, "has app-0 twice"),
         ({"peers": "app:7001, app:7101"}, "every address may be used only once"),
         ({"peers": "app:65500"}, "at most 65435"),
-        ({"peers": "app-0 app-1"}, "neither a host name nor an address"),
+        ({"peers": "app-0/app-1"}, "neither a host name nor an address"),
         ({"peers": "0.0.0.0"}, "means all of them"),  # noqa: S104
         ({"peers": "10.0.0.1, [2001:db8::1]"}, "use the same kind for all"),
         ({"peers": [("localhost", 7001)]}, "must be a text, not tuple"),
@@ -48,6 +49,14 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ({"directory": ""}, "the path of a directory"),
         ({"directory": "/dev/null/data"}, "directory cannot be used"),
         ({"peers": "localhost:1, localhost:2", "directory": None}, "pass me"),
+        ({"metrics": 9100}, 'metrics must be a text, such as "0.0.0.0:9100"'),
+        ({"metrics": "9100"}, 'metrics must be "host:port"'),
+        ({"settings": ["lease_seconds"]}, "settings must be a dict"),
+        ({"settings": "lease_seconds"}, "settings must be a dict, or a text such as"),
+        ({"settings": {"lease_second": 2}}, "lease_second"),
+        ({"settings": {"lease_seconds": "2\n[tls]"}}, "settings.lease_seconds must be"),
+        ({"settings": {"lease_seconds": 0.1}}, "renewal_head_start_seconds must be below"),
+        ({"settings": {"lease_reads": "no"}}, "lease_reads must be true or false"),
         ({"timeout_seconds": 0}, "positive number"),
     ],
 )
@@ -66,6 +75,13 @@ def test_a_wrong_argument_is_named_at_once(wrong: dict[str, Any], said: str) -> 
     "name, variable, same, other",
     [
         ("peers", "PEERS", "App-1:7001,app-0,\n", "app-0"),
+        ("peers", "PEERS", "app-0 app-1", "app-0"),
+        ("peers", "PEERS", "app-0\r\n\tapp-1\n", "app-0"),
+        ("peers", "PEERS", "app-0;app-1", "app-0"),
+        ("metrics", "METRICS", "[::]:9100\n", "[::]:9200"),
+        ("settings", "SETTINGS", '{"lease_seconds": 2, "lease_reads": false}', "{}"),
+        ("settings", "SETTINGS", "lease_reads=False,lease_seconds=2", "lease_seconds=2"),
+        ("settings", "SETTINGS", "lease_seconds = 2.0\nlease_reads = false\n", "lease_reads=true"),
         ("me", "ME", "app-0:7001", "app-1"),
         ("secret", "SECRET", f"{OLD}\n", NEW),
         ("directory", "STATE_DIR", "./data/", "other"),
@@ -75,7 +91,8 @@ def test_a_variable_replaces_its_argument_but_must_not_differ(
     monkeypatch: pytest.MonkeyPatch, name: str, variable: str, same: str, other: str
 ) -> None:
     """Spelling and order do not matter."""
-    given = GOOD | {"me": "app-0"}
+    tuning = {"lease_seconds": 2, "lease_reads": False}
+    given = GOOD | {"me": "app-0", "metrics": "[::]:9100", "settings": tuning}
     expected = read_settings(**given)
 
     monkeypatch.setenv(f"MULTIPAXOS_{variable}", same)
@@ -170,3 +187,27 @@ def test_the_configuration_is_secured_and_holds_the_version() -> None:
     assert (config.hold_version, config.options.state_dir) == (True, Path.cwd())
     assert [str(server.peer) for server in config.servers.values()] == ["app-0:7101", "app-1:7101"]
     assert {path.stat().st_mode & 0o077 for path in Path().iterdir()} == {0}
+
+
+def test_settings_reach_the_configuration_and_ask_for_another_server() -> None:
+    """They also override the short waits of a private cluster."""
+    plain = read_settings("localhost")
+    tuned = read_settings("localhost", settings={"rejoin_seconds": 1e-05, "lease_reads": False})
+    measured = read_settings("localhost", metrics="localhost:9100")
+
+    write_files(tuned, Entry("localhost"))
+
+    found = load_config(tuned.directory / "cluster.toml").settings
+    assert (found.rejoin_seconds, found.founding_grace_seconds) == (1e-05, 0.01)
+    assert len({each.fingerprint for each in (plain, tuned, measured)}) == 3
+
+
+def test_a_frozen_program_can_only_be_a_client(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its executable would run the program again, and not a server."""
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+
+    with pytest.raises(BadArgumentError, match="a frozen program, as from PyInstaller"):
+        join("localhost")
+
+    assert [*Path().iterdir()] == []
+    assert read_settings(**GOOD | {"me": "laptop"}).me == Entry("laptop")

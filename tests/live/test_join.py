@@ -193,7 +193,7 @@ print("count:", asyncio.run(locked()), asyncio.run(locked()))
 
 
 def test_closing_the_last_store_ends_the_server(machine: Machine) -> None:
-    """The program reaps it, so no zombie stays behind."""
+    """The program stays, and the server leaves no process behind."""
     program = """
 with join(timeout_seconds=100) as store:
     store.set("key", "value")
@@ -263,12 +263,13 @@ until_it_works(lambda: settings.get("colour"))
     assert running.printed.startswith("imported")
 
 
-def test_two_projects_on_one_port_do_not_share_data(machine: Machine) -> None:
+@pytest.mark.parametrize("secret", ["", SECRET], ids=["own secrets", "the same secret"])
+def test_two_projects_on_one_port_do_not_share_data(machine: Machine, secret: str) -> None:
     """The second is told why, in its log and by its calls, and may then choose another port."""
     peers = alone(machine)
-    machine.start("-c", STAY, peers=peers, state_dir="first").wait_for("count: 1")
+    machine.start("-c", STAY, peers=peers, secret=secret, state_dir="first").wait_for("count: 1")
 
-    second = machine.start("-c", STAY, peers=peers, state_dir="second")
+    second = machine.start("-c", STAY, peers=peers, secret=secret, state_dir="second")
     second.wait_for("stops: cannot listen on UDP localhost")
     second.wait_for("has stopped: cannot listen on UDP localhost")
     second.kill()

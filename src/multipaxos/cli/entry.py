@@ -31,7 +31,7 @@ EXIT_INTERRUPTED = 128 + signal.SIGINT
 EXIT_BROKEN_PIPE = 128 + 13  # SIGPIPE, which Windows lacks.
 
 FOR_SERVERS = frozenset(
-    {"server", "proxy", "valkey", "restore", "cluster", "demo", "bench", "lock"}
+    {"server", "proxy", "valkey", "restore", "cluster", "demo", "bench", "lock", "ready"}
 )
 """The commands that only work on a system that can run servers."""
 NOT_HERE = "Needs Linux or macOS."

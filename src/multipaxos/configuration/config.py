@@ -233,7 +233,7 @@ def read_config(document: Mapping[str, object], path: Path, *, reads_password: b
     return Config(
         cluster=_read_cluster(document),
         servers=_read_servers(document),
-        settings=_read_settings(document.get("settings", {})),
+        settings=read_settings_table(document.get("settings", {})),
         history_max=read_integer(
             history.get("links_max", HISTORY_MAX), "history.links_max", minimum=0
         ),
@@ -346,7 +346,8 @@ def _refuse_shared(servers: Mapping[str, ServerConfig]) -> None:
 # ------------------------------------------------------------------------------------- the settings
 
 
-def _read_settings(table: object) -> Settings:
+def read_settings_table(table: object) -> Settings:
+    """Return the settings in the table ``[settings]``, or raise ConfigError."""
     known = {known_field.name: known_field.type for known_field in fields(Settings)}
 
     numbers = {

@@ -7,12 +7,14 @@ package only writes a configuration and starts that server, so it adds no rule t
 
 Reading order:
 
-1. ``stores``: ``join`` and ``join_async``, and ``settings``, which checks their arguments.
+1. ``stores``: ``join`` and ``join_async``. ``settings`` and ``tuning`` check their arguments.
 2. ``entries``: the names on the list, and ``identity``: which of them is this replica.
-3. ``replica``: the thread in each of the program's processes that keeps the server running.
-4. ``launch`` starts the server's process, ``background``. There, ``reporter`` reports on it.
+3. ``supervisor``: the thread in each of the program's processes that keeps the server running.
+4. ``launch`` starts the server's process, ``background``, with the Python that ``program`` finds.
+   There, ``server`` chooses the server's options, and ``reporter`` reports on it.
 5. ``directory``: the files and locks through which all these processes cooperate. ``files`` makes
-   the configuration and the keys, and ``relay`` passes the server's log on.
+   the configuration and the keys, ``tls`` connects, and ``relay`` passes the server's log on.
+6. ``readiness``: the check behind ``multipaxos ready``.
 """
 
 from multipaxos.system.platforms import why_no_servers

@@ -20,6 +20,7 @@ from multipaxos.joining.directory import (
     USERS,
     Locks,
     ServerStatus,
+    own_network,
     read_status,
     write_status,
 )
@@ -39,28 +40,54 @@ def main() -> int:
     _leave_the_program()
     directory, order = Path(sys.argv[1]), json.loads(os.environ.pop(ORDER_VARIABLE))
     locks = Locks(directory)
-    locks.open()
-    for _ in range(LOCK_ATTEMPTS):
-        if locks.take(SERVER):
-            break
-        time.sleep(LOCK_PAUSE_SECONDS)
-    else:
+    # A program that is process 1 of its container would adopt an orphan, and never reap it.
+    if not (_take_lock(locks) if os.getppid() == 1 else _take_lock_as_orphan(locks)):
         return 0
-    fingerprint = order["fingerprint"]
+    fingerprint, failure = order["fingerprint"], read_status(directory).failure
     status = ServerStatus(
-        fingerprint, "is starting", read_status(directory).failure, has_ended=False
+        fingerprint, "is starting", failure, has_ended=False, network=own_network()
     )
     write_status(directory, status)
     Thread(target=_stop_when_unused, args=(locks, USERS + fingerprint), daemon=True).start()
     try:
-        from multipaxos.joining.reporter import serve  # noqa: PLC0415 - only the winner needs it
+        from multipaxos.joining.server import serve  # noqa: PLC0415 - only the winner needs it
 
-        return serve(directory, order, status)
+        return serve(directory, order, status, locks)
     except Exception as error:
         write_status(
             directory, ServerStatus(fingerprint, failure=f"{type(error).__name__}: {error}")
         )
         raise
+
+
+def _take_lock(locks: Locks) -> bool:
+    locks.open()
+    for _ in range(LOCK_ATTEMPTS):
+        if locks.take(SERVER):
+            return True
+        time.sleep(LOCK_PAUSE_SECONDS)
+    return False
+
+
+def _take_lock_as_orphan(locks: Locks) -> bool:
+    """
+    Fork, and try the lock in the child. Return False in the parent, which then exits.
+
+    A program that waits for all its children would otherwise wait for the server, and the server
+    for the program.
+    """
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb") as from_child, os.fdopen(writing, "wb") as to_parent:
+        if os.fork():
+            to_parent.close()
+            if not from_child.read():
+                with suppress(ChildProcessError):  # The program may have passed on SIG_IGN.
+                    os.wait()  # The child has lost, and a container may have no init to reap it.
+            return False
+        if has_lock := _take_lock(locks):
+            os.setsid()
+            to_parent.write(b"won")
+        return has_lock
 
 
 def _leave_the_program() -> None:

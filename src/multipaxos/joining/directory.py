@@ -1,5 +1,5 @@
 """
-A replica's directory: the locks and notes through which its processes cooperate.
+A replica's directory: the locks and files through which its processes cooperate.
 
 All locks are bytes of one file, taken with ``lockf``. Such a lock ends with its process, and a
 forked child does not inherit it. But closing any descriptor of the file releases all the locks of a
@@ -23,6 +23,8 @@ USERS = 2
 
 CONFIG, LOG, STATUS, OWNER = "cluster.toml", "server.log", "server.note", "replica"
 """The names of the files. The owner is the entry to which the directory belongs."""
+CERTIFICATE = "replica.pem"
+"""The server's certificate and key. Each start of the server makes new ones."""
 STOPPED_SUFFIX = ".stopped"
 """The file with the server's uid and this suffix says why a restart would not help."""
 
@@ -77,6 +79,15 @@ class Locks:
             return True
         return False
 
+    def has_users(self) -> bool:
+        """Tell whether another process wants a server, with whatever settings."""
+        try:
+            fcntl.lockf(self.descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 0, USERS)
+        except OSError:
+            return True
+        fcntl.lockf(self.descriptor, fcntl.LOCK_UN, 0, USERS)
+        return False
+
 
 class ServerStatus(NamedTuple):
     """What the newest server of a directory says about itself."""
@@ -91,6 +102,15 @@ class ServerStatus(NamedTuple):
     """False while it runs, and after it was killed."""
     is_retired: bool = False
     """Whether it has ended because it is neither on the list nor a member."""
+    network: int = 0
+    """The network namespace in which it runs; 0 if that is unknown."""
+
+
+def own_network() -> int:
+    """Return the id of this process's network namespace, or 0. Each container has its own."""
+    with suppress(OSError):
+        return Path("/proc/self/ns/net").stat().st_ino
+    return 0
 
 
 def read_status(directory: Path) -> ServerStatus:

@@ -1,6 +1,7 @@
 """Decides which entry's server a replica runs, and whether that server may start."""
 
 import socket
+import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -9,6 +10,9 @@ from multipaxos.configuration.advice import quoted
 from multipaxos.joining.directory import OWNER, STOPPED_SUFFIX, read_line
 from multipaxos.joining.entries import Entry, listed, look_up, read_entry
 from multipaxos.joining.settings import VARIABLES, Settings
+
+ROOM_BYTES = 2**16
+"""With this much room, a server can at least write its files, and say why it cannot go on."""
 
 
 class NoVoter(NamedTuple):
@@ -67,6 +71,15 @@ def find_own(settings: Settings) -> Entry | NoVoter:
     return NoVoter(reason)
 
 
+def check_writable(directory: Path) -> None:
+    """Raise ConfigError if the disk of *directory* is full or read-only."""
+    try:
+        with tempfile.TemporaryFile(dir=directory) as file:
+            file.write(bytes(ROOM_BYTES))
+    except OSError as error:
+        raise ConfigError(f"cannot write in {directory}: {error.strerror}") from error
+
+
 def check_startable(directory: Path, own: Entry) -> None:
     """Raise ConfigError if the server of *own* must not start here now. May wait for DNS."""
     stopped = directory / f"{own.uid}{STOPPED_SUFFIX}"
@@ -75,6 +88,7 @@ def check_startable(directory: Path, own: Entry) -> None:
             f"{own.uid} has stopped, and a restart alone would not help: {reason.rstrip('.')}. "
             f"When you have dealt with that, run 'rm {quoted(stopped)}'"
         )
+    check_writable(directory)
     found = look_up(own)
     if found.here and found.elsewhere:
         # Each of those replicas would take itself for the one voter of that name.

@@ -2,16 +2,15 @@
 
 import json
 import os
-import sys
-from dataclasses import astuple
+from dataclasses import asdict, astuple
 
 # If gevent patches these two later, its versions work only in the main thread.
 from os import posix_spawn, waitpid
-from pathlib import Path
 
 from multipaxos.joining import background
 from multipaxos.joining.directory import LOG
 from multipaxos.joining.entries import Entry
+from multipaxos.joining.program import interpreter, module_path
 from multipaxos.joining.settings import Settings
 
 NOT_INHERITED = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_")
@@ -19,23 +18,26 @@ NOT_INHERITED = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_")
 
 
 def launch(settings: Settings, own: Entry) -> int:
-    """Start the server of *own*, and return its process id. Raises OSError."""
+    """Start the server of *own*, and return the id of the child to reap. Raises OSError."""
     order = {
         "fingerprint": settings.fingerprint,
         "own": astuple(own),
         "entries": [*map(astuple, settings.entries)],
         "secrets": settings.secrets,
+        "tuning": settings.tuning,
+        "metrics": settings.metrics and asdict(settings.metrics),
     }
     inherited = os.environ.copy().items()
     variables = {name: text for name, text in inherited if not name.startswith(NOT_INHERITED)}
     variables[background.ORDER_VARIABLE] = json.dumps(order)
+    variables["PYTHONPATH"] = module_path()
     appending = os.O_WRONLY | os.O_CREAT | os.O_APPEND
     streams = [
         (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
         (os.POSIX_SPAWN_OPEN, 1, str(settings.directory / LOG), appending, 0o600),
         (os.POSIX_SPAWN_DUP2, 1, 2),
     ]
-    python = _python()
+    python = interpreter()
     words = [python, "-P", "-m", background.__name__, str(settings.directory)]
     # Popen would wait for a pipe to close, which a worker that is forked meanwhile keeps open.
     return posix_spawn(python, words, variables, file_actions=streams, setsigmask=())
@@ -47,9 +49,3 @@ def has_ended(child: int) -> bool:
         return waitpid(child, os.WNOHANG)[0] != 0
     except ChildProcessError:
         return True  # The program has reaped it, as gunicorn's master does.
-
-
-def _python() -> str:
-    """Return the program's interpreter. Under uWSGI, ``sys.executable`` is the web server."""
-    is_python = Path(sys.executable or "").name.lower().startswith("python")
-    return sys.executable if is_python else str(Path(sys.prefix, "bin", "python3"))

@@ -1,30 +1,26 @@
-"""Runs a replica's server, and tells the program and its operator how the server is doing."""
+"""Tells the program and its operator how the replica's server is doing."""
 
 import os
 import signal
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any
 
 from multipaxos.configuration.advice import with_options
-from multipaxos.configuration.config import load_config
 from multipaxos.joining.directory import (
     CONFIG,
     OWNER,
     STOPPED_SUFFIX,
+    ServerStatus,
     write_file,
     write_status,
 )
-from multipaxos.joining.entries import Entry, look_up
-from multipaxos.joining.files import write_files
-from multipaxos.joining.identity import check_owner
-from multipaxos.joining.settings import Settings
+from multipaxos.joining.entries import Entry, listed
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.node.status import WAITS_TO_BE_ADDED
-from multipaxos.runtime.options import ALL_ADDRESSES, ServerOptions
-from multipaxos.runtime.process import run_server
+from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.server import Server
 
 LOOK_SECONDS = 1.0
@@ -33,39 +29,6 @@ FIRST_REMINDER_LOOKS = 10
 REMINDER_LOOKS = 60
 RETIREMENT_LOOKS = 5
 """A removed server stays this long, because the others need it until they decide one more link."""
-
-
-def serve(directory: Path, order: Mapping[str, Any], status: ServerStatus) -> int:
-    """Write the files for the settings in *order*, run their server, and return its exit code."""
-    own, entries = Entry(*order["own"]), tuple(Entry(*each) for each in order["entries"])
-    settings = Settings(entries=entries, me=own, secrets=order["secrets"], directory=directory)
-    check_owner(directory, own)
-    write_files(settings, own)
-    options = ServerOptions(
-        config=load_config(directory / CONFIG),
-        uid=own.uid,
-        directory=directory,
-        is_master=True,
-        listen=_where_to_listen(own, entries),
-        log_format="json",
-        is_quiet=True,
-        is_brief=True,
-    )
-    reporter = StatusReporter(directory, own, entries, status)
-    code = run_server(options, reporter)
-    reporter.ended()
-    return code
-
-
-def _where_to_listen(own: Entry, entries: Sequence[Entry]) -> str | None:
-    """Listen at all addresses if the replica has a name, because its address may change."""
-    others = [entry for entry in entries if entry != own]
-    if own.is_numeric or own.is_loopback:
-        return None
-    # Replicas that share one machine may also share the port.
-    if others and all(look_up(entry).is_loopback for entry in (own, *others)):
-        return None
-    return ALL_ADDRESSES[4]
 
 
 class StatusReporter:
@@ -80,6 +43,22 @@ class StatusReporter:
         self._looks = 0
         self._needless_looks = 0
         """How many looks in a row have found that the server is neither listed nor a member."""
+
+    def check(self, server: Server) -> None:
+        """
+        Raise NotStartedError if the list names neither the *server* nor any of its members.
+
+        The list is then that of another cluster. If the server was restored from a backup of that
+        cluster, its first message would make all servers there stop.
+        """
+        charter = server.replica.snapshot.charter
+        members = {self._own.uid, *(member.uid for member in (charter.members if charter else ()))}
+        if members.isdisjoint(entry.uid for entry in self._entries):
+            self._tell(is_retired=True)
+            raise NotStartedError(
+                f"neither it nor any member of its cluster is among {listed(self._entries)}, so "
+                "that list belongs to another cluster"
+            )
 
     def follow(self, server: Server) -> None:
         """Look at the *server* from now on."""

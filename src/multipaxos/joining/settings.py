@@ -1,20 +1,22 @@
 """Checks the arguments of ``join``, and completes them from the environment."""
 
 import os
+import re
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
 from hashlib import sha256
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any, TypeAlias, TypeVar
 
-from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.config import SERVERS_MAX, Config
 from multipaxos.configuration.in_code import mistakes_in
 from multipaxos.joining.directory import write_file
 from multipaxos.joining.entries import Entry, named_like_this_host, read_entry
+from multipaxos.joining.program import is_frozen
+from multipaxos.joining.tuning import read_tuning
 from multipaxos.text_file import user_path
 
 T = TypeVar("T")
@@ -34,6 +36,8 @@ VARIABLES = {
     "me": "MULTIPAXOS_ME",
     "secret": "MULTIPAXOS_SECRET",
     "directory": "MULTIPAXOS_STATE_DIR",
+    "metrics": "MULTIPAXOS_METRICS",
+    "settings": "MULTIPAXOS_SETTINGS",
 }
 STOPPED_VARIABLE = "MULTIPAXOS_STOPPED"
 
@@ -49,20 +53,36 @@ class Settings:
     secrets: tuple[str, ...] = field(repr=False)
     """The first secret is used, and all are accepted."""
     directory: Path
+    metrics: Address | None = None
+    """Where the server serves its metrics and health pages."""
+    tuning: Mapping[str, float] = field(default_factory=dict)
+    """The argument *settings*."""
     is_stopped: bool = False
     """Whether the operator wants no server to run."""
     release: str = ""
     """The release of this package, as it was when the process joined."""
 
     @property
+    def is_private(self) -> bool:
+        """Whether this replica is the only voter, and only its own machine can reach it."""
+        first, *others = self.entries
+        return first.is_loopback and not others and self.me in (None, first)
+
+    @property
     def fingerprint(self) -> int:
         """A number that is equal for all processes that would start the same server."""
-        described = repr((self.release, [*map(str, self.entries)], self.secrets))
+        described = repr((self.release, self.entries, self.secrets, self.metrics, self.tuning))
         return int.from_bytes(sha256(described.encode()).digest()[:FINGERPRINT_BYTES])
 
 
 def read_settings(
-    peers: Texts | None, me: str | None, secret: Texts | None, directory: Path | str | None
+    peers: Texts | None = None,
+    me: str | None = None,
+    secret: Texts | None = None,
+    directory: Path | str | None = None,
+    *,
+    metrics: str | None = None,
+    settings: Mapping[str, float] | None = None,
 ) -> Settings:
     """Return the settings for these arguments of ``join``, or raise ConfigError or OSError."""
     entries = _given("peers", peers, _read_entries)
@@ -75,6 +95,14 @@ def read_settings(
     own = _given("me", me, _read_me)
     if own is None and len(named := named_like_this_host(entries)) == 1:
         own = named[0]
+    if is_frozen() and (own is None or own in entries):
+        raise ConfigError(
+            "a frozen program, as from PyInstaller, has no Python with which to start a server. "
+            f"Run the voters with an ordinary Python. For a client, set {VARIABLES['me']} to a "
+            "name that is not on the list"
+        )
+    address = _given("metrics", metrics, _read_metrics)
+    tuning = _given("settings", settings, read_tuning)
     keys = _given("secret", secret, _read_secrets)
     path = _given("directory", directory, _read_directory)
     if keys is None or path is None:
@@ -84,8 +112,10 @@ def read_settings(
         me=own,
         secrets=keys,
         directory=path,
+        metrics=address,
+        tuning=tuning or {},
         is_stopped=_is_stopped(),
-        release=version("multipaxos"),
+        release="" if is_frozen() else version("multipaxos"),
     )
 
 
@@ -110,7 +140,8 @@ def _split(given: object, what: str) -> list[str]:
 
 
 def _read_entries(given: object, what: str) -> tuple[Entry, ...]:
-    entries = sorted(map(partial(read_entry, what=f"each entry of {what}"), _split(given, what)))
+    words = re.findall(r"[^\s,;]+", " ".join(_split(given, what)))
+    entries = sorted(read_entry(word, f"each entry of {what}") for word in words)
     servers = {entry.uid: entry.server for entry in entries}
     if len(servers) < len(entries):
         twice = next(entry for entry in entries if [e.uid for e in entries].count(entry.uid) > 1)
@@ -129,6 +160,12 @@ def _read_me(given: object, what: str) -> Entry:
     if not isinstance(given, str):
         raise ConfigError(f'{what} must be a text, such as "app-0", not {given!r}')
     return read_entry(given, what)
+
+
+def _read_metrics(given: object, what: str) -> Address:
+    if not isinstance(given, str):
+        raise ConfigError(f'{what} must be a text, such as "0.0.0.0:9100", not {given!r}')
+    return parse_address(given.strip(), what, may_be_all=True)
 
 
 def _read_secrets(given: object, what: str) -> tuple[str, ...]:

@@ -1,12 +1,9 @@
 """``join`` and ``join_async``: a store whose servers are the program's own replicas."""
 
-import os
-import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
-
-from typing_extensions import override
 
 from multipaxos.client.base_value import TIMEOUT_SECONDS
 from multipaxos.client.blocking import BlockingShell
@@ -20,15 +17,16 @@ from multipaxos.client.tls import Context
 from multipaxos.client.value import Value
 from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.directory import CONFIG
-from multipaxos.joining.files import client_context
+from multipaxos.joining.program import check_uwsgi
 from multipaxos.joining.settings import CLUSTER, Settings, Texts, read_settings
 from multipaxos.joining.supervisor import Supervisor
+from multipaxos.joining.tls import DerivedContext
 
 if TYPE_CHECKING:
     from multipaxos.client.async_value import AsyncValue
 
-_replicas: dict[Path, Supervisor] = {}
-"""This process's replica for each directory. A second would release the locks of the first."""
+_supervisors: dict[Path, Supervisor] = {}
+"""This process's supervisor for each directory. A second would release the locks of the first."""
 
 
 def join(
@@ -37,6 +35,8 @@ def join(
     me: str | None = None,
     secret: Texts | None = None,
     directory: Path | str | None = None,
+    metrics: str | None = None,
+    settings: Mapping[str, float] | None = None,
     timeout_seconds: float = TIMEOUT_SECONDS,
 ) -> Value:
     """
@@ -54,11 +54,17 @@ def join(
     used and all are accepted. *directory* holds this replica's state, and must outlast the replica.
     ``join("localhost")`` needs neither, and keeps both in ``.multipaxos``.
 
-    These four arguments can also come from the variables MULTIPAXOS_PEERS, MULTIPAXOS_ME,
-    MULTIPAXOS_SECRET and MULTIPAXOS_STATE_DIR. Raises BadArgumentError.
+    A voter's server serves its metrics and health pages at the address *metrics*, such as
+    ``"0.0.0.0:9100"``. *settings* takes the keys of a configuration's table ``[settings]``. It also
+    takes ``lease_reads``: with False, no read relies on clocks, and each costs as much as a write.
+
+    These six arguments can also come from the variables MULTIPAXOS_PEERS, MULTIPAXOS_ME,
+    MULTIPAXOS_SECRET, MULTIPAXOS_STATE_DIR, MULTIPAXOS_METRICS and MULTIPAXOS_SETTINGS. Raises
+    BadArgumentError.
     """
     seconds = check_timeout(timeout_seconds)
-    pool = _pool(lambda tls: BlockingShell(tls.open_socket), peers, me, secret, directory)
+    read = partial(read_settings, peers, me, secret, directory, metrics=metrics, settings=settings)
+    pool = _pool(lambda tls: BlockingShell(tls.open_socket), read)
     store = Value(pool, timeout_seconds=seconds)
     store._is_joined = True  # noqa: SLF001 - only this function may say so
     return store
@@ -70,6 +76,8 @@ def join_async(
     me: str | None = None,
     secret: Texts | None = None,
     directory: Path | str | None = None,
+    metrics: str | None = None,
+    settings: Mapping[str, float] | None = None,
     timeout_seconds: float = TIMEOUT_SECONDS,
 ) -> "AsyncValue":
     """
@@ -81,37 +89,17 @@ def join_async(
     from multipaxos.client.asynchronous import AsyncShell  # noqa: PLC0415
 
     seconds = check_timeout(timeout_seconds)
-    pool = _pool(lambda tls: AsyncShell(tls.open_streams), peers, me, secret, directory)
+    read = partial(read_settings, peers, me, secret, directory, metrics=metrics, settings=settings)
+    pool = _pool(lambda tls: AsyncShell(tls.open_streams), read)
     return AsyncValue(pool, timeout_seconds=seconds)
 
 
-class _DerivedContext(Context):
-    """A TLS context from the secrets. Each process makes its own, after gevent has patched ssl."""
-
-    def __init__(self, settings: Settings) -> None:
-        self._settings = settings
-        self._made: tuple[int, ssl.SSLContext] | None = None
-
-    @override
-    def current(self) -> ssl.SSLContext:
-        if self._made is None or self._made[0] != os.getpid():
-            self._made = os.getpid(), client_context(self._settings)
-        return self._made[1]
-
-
-def _pool(
-    make_shell: Callable[[Context], Shell],
-    peers: Texts | None,
-    me: str | None,
-    secret: Texts | None,
-    directory: Path | str | None,
-) -> Pool:
+def _pool(make_shell: Callable[[Context], Shell], read: Callable[[], Settings]) -> Pool:
     """Make this process a part of its replica, and return a pool that is not connected yet."""
     try:
-        settings = read_settings(peers, me, secret, directory)
-        servers, tls = _servers(settings), _DerivedContext(settings)
-        # This imports more modules. If a thread did that, a child forked meanwhile would hang.
-        client_context(settings)
+        check_uwsgi()
+        settings = read()
+        servers, tls = _servers(settings), DerivedContext(settings)
         pool = Pool(
             name="client",
             servers=servers,
@@ -120,13 +108,13 @@ def _pool(
             make_shell=lambda: make_shell(tls),
         )
         key = settings.directory.resolve()
-        replica = _replicas.get(key) or _replicas.setdefault(key, Supervisor(settings))
-        replica.use(settings, pool)
+        supervisor = _supervisors.get(key) or _supervisors.setdefault(key, Supervisor(settings))
+        supervisor.use(settings, pool)
     except ConfigError as error:
         raise BadArgumentError(str(error)) from None
     except OSError as error:
         raise BadArgumentError(f"the replica's directory cannot be used: {error}") from error
-    servers.explain = replica.explain
+    servers.explain = supervisor.explain
     return pool
 
 
@@ -135,4 +123,4 @@ def _servers(settings: Settings) -> Servers:
     identities = {(e.host, e.port): Identity(CLUSTER, e.uid) for e in nearest_first}
     # A container's home directory does not last, so the record is kept with the state.
     record = ChainRecord(settings.directory / CONFIG, identities, writes_beside=True)
-    return Servers(tuple(identities), identities, record)
+    return Servers(tuple(identities), identities, record, uses_dns=True)

@@ -9,12 +9,13 @@ import _thread
 import logging
 import os
 import time
+from contextlib import suppress
 from math import inf
 from weakref import WeakSet
 
 from multipaxos.client.pool import Pool
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.directory import LOG, RELAY, SERVER, USERS, Locks, read_status
+from multipaxos.joining.directory import LOG, RELAY, SERVER, USERS, Locks, own_network, read_status
 from multipaxos.joining.entries import Entry, listed
 from multipaxos.joining.files import write_files
 from multipaxos.joining.identity import NoVoter, check_owner, check_startable, find_own, owner_of
@@ -31,6 +32,8 @@ PAUSE_SECONDS, PAUSE_SECONDS_MAX = 1.0, 15.0
 """The time between two starts of the server. It doubles with each start."""
 STEADY_SECONDS = 10.0
 """A server that has run this long is restarted without a pause."""
+STATUS_SECONDS = 2.0
+"""By then, a new server has replaced the status of the previous server."""
 HELD_UP_SECONDS = 60.0
 """How long an old process may keep its own server alive before the log says so."""
 
@@ -53,7 +56,7 @@ class Supervisor:
         self._children: list[int] = []
         self._wanted: int | None = None
         """The byte whose lock shows which server this process wants."""
-        self._has_server = self._is_relay = False
+        self._has_server = self._is_relay = self._has_launched = False
         self._adopt(settings)
         tell_after_fork(self)
 
@@ -70,11 +73,15 @@ class Supervisor:
 
     def use(self, settings: Settings, pool: Pool) -> None:
         """Take part with *settings* until *pool* is closed. Raises ConfigError or OSError."""
-        if settings.me is not None and settings.me in settings.entries:
-            check_owner(self._directory, settings.me)
-        if not self._is_root_as_guest():
-            self._locks.open()
+        try:
+            if settings.me is not None and settings.me in settings.entries:
+                check_owner(self._directory, settings.me)
+            self._open_locks()
             self._write_files_for_commands(settings)
+        except (NotADirectoryError, FileExistsError):
+            raise
+        except OSError:
+            pass  # The store works without a disk. The thread tries again, and logs the reason.
         if settings != self._settings:
             self._adopt(settings)
         self._pools.add(pool)
@@ -106,9 +113,11 @@ class Supervisor:
             finally:
                 self._locks.release(SERVER)
 
-    def _is_root_as_guest(self) -> bool:
-        """Tell whether root would leave files behind that the directory's user cannot open."""
-        return os.geteuid() == 0 and self._directory.exists() and self._directory.stat().st_uid != 0
+    def _open_locks(self) -> None:
+        # Root would leave files behind that the directory's user cannot open.
+        if os.geteuid() == 0 and self._directory.exists() and self._directory.stat().st_uid != 0:
+            raise PermissionError(f"{self._directory} belongs to another user: run as that user")
+        self._locks.open()
 
     def _is_used(self) -> bool:
         return not all(pool.is_closed for pool in tuple(self._pools))
@@ -135,14 +144,18 @@ class Supervisor:
             time.sleep(TURN_SECONDS)
 
     def _take_turn(self) -> None:
-        if self._is_root_as_guest():
-            raise PermissionError(f"{self._directory} belongs to another user: run as that user")
-        self._locks.open()
+        try:
+            self._open_locks()
+        except OSError:
+            if boot_seconds() >= self._look_at and self._find_own(by_anybody=True):
+                raise
+            return
         had_server, self._has_server = self._has_server, self._locks.has_server()
         was_relay, self._is_relay = self._is_relay, self._locks.take(RELAY)
         if self._is_relay:
-            # What an earlier run's server has said after that run ended is out of date.
-            relay_log(self._directory, self._locks, skips=not (was_relay or self._has_server))
+            with suppress(OSError):  # The lines wait until the disk has room for the position.
+                # What an earlier run's server has said after that run ended is out of date.
+                relay_log(self._directory, self._locks, skips=not (was_relay or self._has_server))
         if self._settings.is_stopped:
             raise ConfigError(f"{STOPPED_VARIABLE} is set")
         self._want(USERS + self._settings.fingerprint)
@@ -154,7 +167,7 @@ class Supervisor:
             self._look()
 
     def _leave(self) -> bool:
-        """Give up the locks; return whether no server is left for this process to reap."""
+        """Give up the locks; return whether no child is left for this process to reap."""
         self._want(None)
         self._locks.release(RELAY)
         self._is_relay = False
@@ -171,46 +184,55 @@ class Supervisor:
         """Take note that a server has appeared, or has gone."""
         if self._has_server:
             self._runs_since = boot_seconds()
-            if self._own is not None and not self._children:  # Another process has started it.
+            if self._own is not None and not self._has_launched:  # Another process has started it.
                 self._back_off()
+            self._has_launched = False
         elif not read_status(self._directory).has_ended:
             self._say(logging.WARNING, "this replica's server was killed, and is started again")
 
     def _watch(self) -> None:
-        self._trouble, seconds = "", boot_seconds() - self._runs_since
+        seconds, status = boot_seconds() - self._runs_since, read_status(self._directory)
         if seconds > STEADY_SECONDS and self._pause_seconds > PAUSE_SECONDS:
             self._pause_seconds, self._said = PAUSE_SECONDS, set()
-        is_long = seconds > HELD_UP_SECONDS
-        if is_long and read_status(self._directory).fingerprint != self._settings.fingerprint:
+        if seconds > HELD_UP_SECONDS and status.fingerprint != self._settings.fingerprint:
             text = (
-                "this replica's server still has another list, secret or release, because a "
-                f"process that was started with them still uses {self._directory}"
+                "this replica's server still has another list, secret, setting or release, because "
+                f"a process that was started with them still uses {self._directory}"
             )
             self._say(logging.WARNING, text, by_anybody=True)
+        if seconds > STATUS_SECONDS and status.network not in (0, own_network() or status.network):
+            self._trouble = (
+                "this replica's server runs in another container, which also uses "
+                f"{self._directory}. If that is a one-off container, stop it: the other replicas "
+                "cannot reach the server there"
+            )
+            self._say(logging.WARNING, self._trouble, by_anybody=True)
+        else:
+            self._trouble = ""
 
     def _look(self) -> None:
-        """Find out which entry this replica is, and start its server if that is missing."""
+        """Start this replica's server, if it should have one and has none."""
+        if (own := self._find_own()) and not self._has_server:
+            check_startable(self._directory, own)
+            self._trouble, self._has_launched = "", True
+            self._back_off()
+            self._children.append(launch(self._settings, own))
+
+    def _find_own(self, *, by_anybody: bool = False) -> Entry | None:
+        """Find out and log which entry this replica is; return None if it is only a client."""
         self._look_at = boot_seconds() + LOOKUP_SECONDS
-        settings = self._settings
+        settings, status = self._settings, read_status(self._directory)
         own = self._own = find_own(settings)
-        status = read_status(self._directory)
-        if (
-            isinstance(own, Entry)
-            and status.is_retired
-            and status.fingerprint == settings.fingerprint
-        ):
+        is_retired = status.is_retired and status.fingerprint == settings.fingerprint
+        if isinstance(own, Entry) and is_retired:
             own = self._own = NoVoter(f"{own} is neither on the list nor a member")
         if isinstance(own, NoVoter):
             self._look_at += CLIENT_LOOKUP_SECONDS * own.is_certain
             self._trouble = f"this replica is only a client, because {own.reason}"
-            self._say(logging.WARNING, self._trouble)
-            return
+            self._say(logging.WARNING, self._trouble, by_anybody=by_anybody)
+            return None
         self._say(logging.INFO, f"this replica is {own}; the list is {listed(settings.entries)}")
-        if not self._has_server:
-            check_startable(self._directory, own)
-            self._trouble = ""
-            self._back_off()
-            self._children.append(launch(settings, own))
+        return own
 
     def _back_off(self) -> None:
         self._look_at = boot_seconds() + self._pause_seconds

@@ -152,6 +152,7 @@ def _open_storage(
         tell=tell,
         is_only_copy=len(options.config.servers) == 1 and not has_backup,
         is_restored=options.is_restored,
+        rescues_state=options.rescues_state,
     )
 
 

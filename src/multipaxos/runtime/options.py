@@ -6,9 +6,10 @@ A *strategy* is a mixin that adds one feature to the protocol.
 
 import os
 import socket
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import cache
-from ipaddress import ip_address
+from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 
 from multipaxos.composition import strategy_names
@@ -89,6 +90,8 @@ class ServerOptions:
     """
     shares_directory: bool = False
     """Whether all servers keep their state in *directory*, so that the first may found for all."""
+    rescues_state: Callable[[], bool] = lambda: True
+    """Tells whether to write the state from memory to a new directory, if its file is deleted."""
     owns_process: bool = False
     """
     Whether the server has its process to itself; False if it is embedded in another program.
@@ -112,7 +115,8 @@ class ServerOptions:
         configured = self.config.server(self.uid).peer
         if self.listen is None:
             return configured
-        listen, versions = ip_address(self.listen), _ip_versions(configured.host)
+        peers = tuple(it.peer.host for uid, it in self.config.servers.items() if uid != self.uid)
+        listen, versions = ip_address(self.listen), _ip_versions(configured.host, peers)
         if listen.version in versions or not versions:
             return replace(configured, host=self.listen)
         if listen.is_unspecified:
@@ -178,11 +182,26 @@ class ServerOptions:
         return replace(address, host=self.peer_address.host if is_everywhere else self.listen)
 
 
+def network_versions(hosts: Iterable[str]) -> frozenset[int]:
+    """Return the versions of IP of the first of the *hosts* that has an address beyond loopback."""
+    for host in hosts:
+        if versions := frozenset(it.version for it in _addresses_of(host) if not it.is_loopback):
+            return versions
+    return frozenset()
+
+
 @cache
-def _ip_versions(host: str) -> frozenset[int]:
-    """Return the versions of IP in which *host* has an address; empty if the lookup fails."""
+def _ip_versions(host: str, peers: tuple[str, ...]) -> frozenset[int]:
+    """Return the versions of IP by which the *peers* reach *host*; empty if that is unknown."""
+    own = _addresses_of(host)
+    # A line such as Debian's "127.0.1.1 hostname" hides the address that the peers know.
+    if any(address.is_loopback for address in own) and (versions := network_versions(peers)):
+        return versions
+    return frozenset(address.version for address in own)
+
+
+def _addresses_of(host: str) -> list[IPv4Address | IPv6Address]:
     try:
-        found = socket.getaddrinfo(host, None)
+        return [ip_address(where[0]) for *_, where in socket.getaddrinfo(host, None)]
     except OSError:
-        return frozenset()
-    return frozenset(6 if family == socket.AF_INET6 else 4 for family, *_ in found)
+        return []

@@ -53,6 +53,9 @@ The exit code that tells a service manager not to restart the server, because th
 class StatusReporter(Protocol):
     """Code that runs in a server's process, and reports on the server to whoever started it."""
 
+    def check(self, server: Server) -> None:
+        """Raise NotStartedError if the *server*, which has sent nothing yet, must not start."""
+
     def follow(self, server: Server) -> None:
         """Take note of the *server*, which has started."""
 
@@ -120,6 +123,8 @@ class _Process:
             tell=self._complain,
         )
         try:
+            if self._reporter is not None:
+                self._reporter.check(server)
             self._introduce(server)
             server.listen()
             self.console.print(Text(f"  listens: {_listens(self.options)}"))

@@ -190,6 +190,8 @@ class FileStorage(ABC):
 
     If this is false, a file that turns out to be an old copy is refused.
     """
+    rescues_state: Callable[[], bool] = lambda: True
+    """Tells whether anybody still wants the state, once its file has been deleted."""
 
     saves = 0
     """The number of times that the state has been saved; 0 until it is loaded."""
@@ -395,6 +397,8 @@ class FileStorage(ABC):
     # ruff: disable[SLF001] - these methods drive a second FileStorage
     def _rescue(self, state: DurableState) -> str:
         """Write *state* to a new directory; return what the operator should do."""
+        if not self.rescues_state():
+            return "No program was using it, so its state was not rescued"
         directory = rescue_directory(self.directory, self.uid)
         try:
             if self.files.exists(directory):

@@ -1,0 +1,38 @@
+"""``multipaxos ready``: the startup probe of a replica that uses ``join``."""
+
+import os
+
+import click
+
+from multipaxos.cli.entry import BadInputError, FailedError, bad_config_refused, sentence
+from multipaxos.cli.parameters import timeout_option
+from multipaxos.configuration.address import ConfigError
+from multipaxos.joining.readiness import check_ready
+from multipaxos.joining.settings import VARIABLES, read_settings
+from multipaxos.trace import printable
+
+
+@click.command()
+@timeout_option(default=2.0)
+def ready(timeout_seconds: float) -> None:
+    """
+    Tell whether a rollout may go on from this replica of a program that uses join.
+
+    Run it in the replica, with the variables of join, such as MULTIPAXOS_PEERS. Use it as a startup
+    probe. As a readiness probe, it would take all replicas out of service when the quorum is lost.
+
+    Exit code 0: this replica is no voter, or it has caught up and every voter that answers hears
+    it. Exit code 1: something is missing, which is printed. Exit code 2: a variable is invalid.
+    """
+    if not os.environ.get(VARIABLES["peers"]):
+        raise BadInputError(
+            f"{VARIABLES['peers']} is not set. This command cannot see the arguments of join, so "
+            f"set that variable, {VARIABLES['secret']} and {VARIABLES['directory']}."
+        )
+    try:
+        with bad_config_refused():
+            settings = read_settings()
+        why = check_ready(settings, timeout_seconds)
+    except (ConfigError, OSError) as error:
+        raise FailedError(sentence(f"not ready: {printable(str(error))}")) from error
+    click.echo(f"Ready: {why}.")

@@ -1,0 +1,48 @@
+"""The argument *settings* of ``join``: the table ``[settings]``, and ``lease_reads``."""
+
+import json
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import fields
+
+from multipaxos.chain.settings import Settings
+from multipaxos.configuration.address import ConfigError
+from multipaxos.configuration.config import read_settings_table
+from multipaxos.configuration.toml_values import read_boolean, read_table
+
+LEASE_READS = "lease_reads"
+
+
+def read_tuning(given: object, what: str) -> dict[str, float]:
+    """Return the *given* dict or text, checked and sorted. A ConfigError names *what*."""
+    table = _parse(given) if isinstance(given, str) else given
+    if not (isinstance(table, Mapping) and all(isinstance(key, str) for key in table)):
+        raise ConfigError(
+            f'{what} must be a dict, or a text such as "lease_seconds=2, lease_reads=false", not '
+            f"{given!r}"
+        )
+    try:
+        read_table(
+            dict(table), "settings", [*(each.name for each in fields(Settings)), LEASE_READS]
+        )
+        read_boolean(table.get(LEASE_READS, True), f"settings.{LEASE_READS}")
+        read_settings_table(table_in(table))
+    except ConfigError as error:
+        raise ConfigError(f"{what} is invalid: {error}") from None
+    return dict(sorted(table.items()))
+
+
+def table_in(tuning: Mapping[str, float]) -> dict[str, float]:
+    """Return the part of *tuning* that belongs in the configuration."""
+    return {key: value for key, value in tuning.items() if key != LEASE_READS}
+
+
+def _parse(text: str) -> object:
+    """Return the value of JSON, or of pairs such as ``a=1, b=2``; None if *text* is neither."""
+    with suppress(ValueError, RecursionError):
+        return json.loads(text)
+    with suppress(ValueError, RecursionError):
+        words = re.findall(r"[^\s,;{}]+", "=".join(map(str.strip, text.lower().split("="))))
+        return {key: json.loads(value) for key, value in (word.split("=") for word in words)}
+    return None

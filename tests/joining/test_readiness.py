@@ -1,0 +1,111 @@
+"""When a replica lets a rollout go on."""
+
+import json
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+from tests.servers.cluster import Cluster
+
+from multipaxos.cli import main
+from multipaxos.joining import identity, readiness
+from multipaxos.joining.entries import Lookup
+from multipaxos.joining.readiness import Answer
+
+SILENT = Answer({}, failure="Connection refused")
+
+
+class Deployment:
+    """The voters a, b and c, whose *answers* begin as those of a healthy cluster."""
+
+    def __init__(self, directory: Path):
+        self.directory, self.dns = directory, Lookup(here=("10.0.0.1",))
+        self.status = json.loads(Cluster().server.status())
+        for member in self.status["members"]:
+            member["uid"] = member["client"] = member["uid"].lower()
+        self.answers = dict.fromkeys("abc", self.answer())
+
+    def answer(self, hears="abc", **changes):
+        """Return the answer of a server whose status has these *changes*."""
+        return Answer(self.status | changes, [*hears])
+
+    def ready(self, **changes):
+        """Return the exit code and the output of the command, in the replica a."""
+        given = {"peers": "a b c", "me": "a", "secret": "s" * 32, "state_dir": str(self.directory)}
+        variables = {f"MULTIPAXOS_{name.upper()}": it for name, it in (given | changes).items()}
+        result = CliRunner().invoke(main, ["ready"], env=variables, catch_exceptions=False)
+        return f"{result.exit_code} {result.output.strip()}"
+
+
+@pytest.fixture
+def site(tmp_path, monkeypatch):
+    """Return a healthy deployment."""
+    made = Deployment(tmp_path)
+    monkeypatch.setattr(identity, "look_up", lambda _: made.dns)
+    monkeypatch.setattr(readiness, "_ask", lambda *given: made.answers.get(given[-1].uid, SILENT))
+    return made
+
+
+def test_a_voter_is_ready_even_if_another_voter_is_down(site):
+    """Otherwise no replica could restart during an outage of one voter."""
+    site.answers = dict.fromkeys("ab", site.answer("ab"))
+
+    assert site.ready() == "0 Ready: a has caught up, and every voter that answers hears it."
+
+
+@pytest.mark.parametrize("peers", ["a b c", "a"])
+def test_a_majority_is_not_enough(site, peers):
+    """The voter that hears it may be the next to stop. Voters that have left the list count."""
+    site.answers["c"] = site.answer("bc")
+
+    assert site.ready(peers=peers) == "1 Not ready: a is not heard as an up-to-date voter by c."
+
+
+def test_a_voter_that_only_the_others_reach_holds_the_rollout_up(site):
+    """DNS may still give this replica that voter's old address."""
+    site.answers = {"a": site.answer("ab"), "b": site.answer("abc")}
+
+    assert site.ready() == "1 Not ready: a does not hear c."
+
+
+def test_a_voter_must_have_its_vote_and_have_caught_up(site):
+    """The reason is the server's own."""
+    site.answers["a"] = site.answer(phase="joining")
+    assert site.ready() == "1 Not ready: a does not serve (joining)."
+
+    site.answers["a"] = site.answer(alarms={"MultipaxosServerMissing": "is at link 3"})
+    assert site.ready() == "1 Not ready: a is at link 3."
+
+
+def test_a_voter_without_a_server_says_why(site):
+    """Also if it has left the list, but still votes."""
+    del site.answers["a"]
+    (site.directory / "replica").write_text("a")
+    assert site.ready(peers="b c").startswith("1 Not ready: this replica's server, a, does not")
+
+    site.dns = Lookup()
+    assert site.ready() == "1 Not ready: its own name, a, does not resolve yet."
+
+
+def test_a_listed_replica_that_has_yet_to_be_added_is_ready(site):
+    """The operator adds it after the rollout."""
+    said = site.ready(peers="a b c d", me="d")
+
+    assert said == "0 Ready: this replica is not among the voters, a, b, c."
+
+
+def test_only_a_declared_client_or_a_stopped_replica_needs_no_cluster(site):
+    """A replica that may be a voter is not ready before the cluster is founded."""
+    site.answers = {"a": site.answer("", members=None, phase="no memory: waiting for b, c")}
+
+    assert site.ready(me="d").startswith("0 Ready: this replica is only a client")
+    assert site.ready(stopped="1") == "0 Ready: MULTIPAXOS_STOPPED is set."
+    assert site.ready().startswith("1 Not ready: no server of a founded cluster answers (a: no m")
+    site.dns = Lookup()
+    assert site.ready(me="").endswith("If it is only a client, set MULTIPAXOS_ME.")
+
+
+def test_a_missing_variable_is_named(site):
+    """The program may pass its list as an argument."""
+    assert site.ready(peers="").startswith("2 Error: MULTIPAXOS_PEERS is not set")
+    assert site.ready(secret="short").startswith("2 Error: MULTIPAXOS_SECRET must have")

@@ -1,0 +1,241 @@
+"""``join`` as it is packaged, probed and ended, and on bad disks and networks."""
+
+import os
+import shutil
+import subprocess
+import sys
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+from tests.live.joined import SECRET, Machine, machine, until
+from tests.live.test_join import BEGIN, STAY, alone
+
+from multipaxos.joining.directory import Locks
+
+__all__ = ["machine"]
+
+pytestmark = pytest.mark.live
+
+READY = ("-m", "multipaxos", "ready", "--timeout", "20")
+UNSHARE = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
+ISOLATED = f"""
+import subprocess
+
+def sh(command):
+    subprocess.run(command, shell=True, check=True)
+
+def start(name, before="", inside=(), **variables):
+    "Start a replica that logs to the file *name*, after the shell commands *before*."
+    named = {{f"MULTIPAXOS_{{key.upper()}}": it for key, it in variables.items()}}
+    words = ["unshare", "--mount", *inside, "sh", "-ec", before + '\\nexec "$0" -c "$1"']
+    log = open(name, "w")
+    return subprocess.Popen(
+        [*words, sys.executable, {STAY!r}], env=os.environ | named, stdout=log, stderr=log
+    )
+
+def wait_for(name, text):
+    print("waiting for", name, text)
+    while not (os.path.exists(name) and text in open(name).read()):
+        time.sleep(0.1)
+
+sh("ip link set lo up; echo 'hosts: files' >nss; mount --bind nss /etc/nsswitch.conf")
+"""
+
+
+def isolated(machine: Machine, program, **variables):
+    """Run *program* in namespaces of its own, and return what it has printed."""
+    if not (shutil.which("unshare") and shutil.which("ip")) or subprocess.call([*UNSHARE, "true"]):
+        pytest.skip("it needs root, unshare and ip")
+    run = "import os, sys; os.execvp(sys.argv[1], sys.argv[1:])"
+    words = [*UNSHARE, sys.executable, "-c", BEGIN + ISOLATED + program]
+    return machine.start("-c", run, *words, secret=SECRET, **variables).finish()
+
+
+def test_ready_follows_a_voter_through_a_lost_volume(machine):
+    """It also waits for the founding."""
+    entries = [f"127.0.0.1:{machine.port()}" for _ in range(3)]
+    common = {"peers": "\n".join(entries), "secret": SECRET}
+    own, *others = ({**common, "me": it, "state_dir": f"data-{n}"} for n, it in enumerate(entries))
+
+    def ready():
+        probe = machine.start(*READY, **own)
+        return f"{probe.process.wait()} {probe.printed}"
+
+    first = machine.start("-c", STAY, **own)
+    until(lambda: ready().startswith("1 Not ready: no server of a founded cluster answers"))
+    for program in [machine.start("-c", STAY, **variables) for variables in others]:
+        program.wait_for("count:")
+    until(lambda: ready().startswith("0 Ready"))
+    first.kill()
+    machine.kill_server("data-0")
+    assert ready().startswith("1 Not ready: this replica's server")
+    shutil.rmtree(machine.folder / "data-0")
+    machine.start("-c", STAY, **own)
+
+    assert "has caught up" in until(lambda: (said := ready()).startswith("0") and said)
+
+
+def test_a_voter_serves_metrics_and_can_read_without_clocks(machine):
+    """Each read then takes a link of its own."""
+    address = f"127.0.0.1:{machine.port()}"
+    program = f"""
+store = join(metrics={address!r}, timeout_seconds=100)
+while not ((lease := store.status()["lease"]) and lease["seconds_left"] > 10):
+    time.sleep(0.1)
+print("links:", len({{store.execute("GET", "key").link for _ in range(20)}}), ".")
+signal.pause()
+"""
+    settings = "lease_reads=false lease_seconds=200"
+    running = machine.start("-c", BEGIN + program, peers=alone(machine), settings=settings)
+
+    running.wait_for(" .\n")
+
+    assert "links: 20 ." in running.printed
+    for path, text in (("metrics", b"multipaxos_ready 1"), ("readyz", b"")):
+        with build_opener(ProxyHandler({})).open(f"http://{address}/{path}") as page:
+            assert text in page.read()
+
+
+def test_the_package_may_come_through_sys_path(machine):
+    """The program's own modules do not hide those of the server."""
+    subprocess.run(
+        [sys.executable, "-m", "venv", "--without-pip", machine.folder / "bare"], check=True
+    )
+    (machine.folder / "twisted.py").write_text("raise SystemExit('the wrong module')")
+    program = f"""
+import sys
+sys.path += {sys.path!r}
+from multipaxos import join
+print("count:", join(timeout_seconds=100).call("INCR", "count"))
+"""
+    (machine.folder / "app.py").write_text(program)
+    run = "import os; os.execv('bare/bin/python', ['bare/bin/python', 'app.py'])"
+
+    machine.start("-c", run, peers=alone(machine), PYTHONPATH="").wait_for("count: 1")
+
+
+def test_waiting_for_all_children_ends(machine):
+    """The server is not among them."""
+    program = """
+store = join(timeout_seconds=100)
+store.set("key", "value")
+try:
+    while True:
+        os.wait()
+except ChildProcessError:
+    print(store.get("key"))
+"""
+    assert machine.start("-c", BEGIN + program, peers=alone(machine)).finish() == "value\n"
+
+
+@pytest.mark.parametrize("is_used", [False, True])
+def test_a_deleted_state_is_rescued_only_while_a_program_uses_it(machine, is_used):
+    """After a stop, deleting the directory gives a fresh start."""
+    peers, directory = alone(machine), machine.folder / ".multipaxos"
+    first = machine.start("-c", STAY, peers=peers)
+    first.wait_for("count: 1")
+    (locks := Locks(directory)).open()
+    if not is_used:
+        first.kill()
+
+    shutil.rmtree(directory, ignore_errors=True)
+    until(lambda: not locks.has_server())
+    os.close(locks.descriptor)
+
+    assert bool([*directory.glob("*.rescued")]) == is_used
+    if not is_used:
+        machine.start("-c", STAY, peers=peers).wait_for("count: 1")
+
+
+def test_a_replica_with_a_bad_disk_goes_on_as_a_client(machine):
+    """A voter says why, is not ready, and gets its server back once there is room."""
+    program = """
+def voter(number):
+    return start(f"log-{number}", me=f"127.0.0.1:{number}", state_dir=f"disk-{number}/data")
+
+def ready():
+    own = {"MULTIPAXOS_ME": "127.0.0.1:3", "MULTIPAXOS_STATE_DIR": "disk-3/data"}
+    return not subprocess.call([sys.executable, "-m", "multipaxos", "ready"], env=os.environ | own)
+
+sh("mkdir disk-3 fixed; mount -t tmpfs -o size=40m disk disk-3; mount -t tmpfs -o ro disk fixed")
+*_, third = map(voter, (1, 2, 3))
+while not ready():
+    pass
+third.kill()
+third.wait()
+os.kill(int(open(*glob.glob("disk-3/data/ip-*.lock")).read().split()[0]), signal.SIGKILL)
+sh("! cat /dev/zero >disk-3/filler")
+voter(3)
+wait_for("log-3", "count:")
+wait_for("log-3", "this replica runs no server: cannot write in")
+assert not ready()
+os.remove("disk-3/filler")
+while not ready():
+    pass
+
+no_tmp = 'for it in /tmp /var/tmp "${TMPDIR:-/tmp}"; do mount --rbind $it $it; '
+no_tmp += "mount -o remount,bind,ro $it; done; cd fixed"
+start("client", no_tmp, me="extra", state_dir="data")
+start("voter", no_tmp, me="127.0.0.1:3", state_dir="data")
+wait_for("client", "this replica is only a client")
+wait_for("voter", "Read-only file system")
+for name in ("client", "voter"):
+    wait_for(name, "count:")
+"""
+    printed = isolated(machine, program, peers="127.0.0.1:1 127.0.0.1:2 127.0.0.1:3")
+
+    assert "disk-3/data: No space left on device." in printed
+
+
+def test_a_client_fails_over_while_dns_is_down(machine):
+    """It has never been connected to the server that it needs then."""
+    program = """
+from multipaxos.client.lookup import host_named
+
+sh("echo 127.0.0.1 a b c >hosts; mount --bind hosts /etc/hosts")
+voters = {it: start(it, me=it, state_dir=f"data-{it}") for it in ("a:1", "b:2", "c:3")}
+for name in voters:
+    wait_for(name, "count:")
+store = join(me="extra", directory="data", timeout_seconds=100)
+used = store.stale_get("key").server
+for name in "abc":
+    host_named(name)._lookup.result()
+sh(": >hosts")
+voters[used].kill()
+os.kill(int(open(*glob.glob(f"data-{used}/?-*.lock")).read().split()[0]), signal.SIGKILL)
+print("written:", store.set("key", "value"))
+"""
+    assert "written: True" in isolated(machine, program, peers="a:1 b:2 c:3")
+
+
+def test_the_hosts_line_of_debian_does_no_harm_on_ipv6(machine):
+    """One replica learns of its peer only after its server has started."""
+    program = """
+sh("ip address add fd09::1/64 dev lo nodad")
+sh("echo 127.0.1.1 a >hosts-a; (echo 127.0.1.1 b; echo fd09::1 a) >hosts-b")
+for me in ("a:1", "b:2"):
+    start(me, f"mount --bind hosts-{me[0]} /etc/hosts", me=me, state_dir=me[0])
+wait_for("a/replica", "a:1")
+sh("echo fd09::1 b >>hosts-a")
+wait_for("a:1", "count:")
+wait_for("b:2", "count:")
+print("formed")
+"""
+    assert "formed" in isolated(machine, program, peers="a:1 b:2")
+
+
+def test_a_voter_says_that_another_container_runs_its_server(machine):
+    """It takes the server back when that container stops."""
+    program = """
+sh("echo 127.0.0.1 app-0 >hosts; mount --bind hosts /etc/hosts")
+one_off = start("one-off", "ip link set lo up", ["--net", "--pid", "--fork", "--kill-child"])
+wait_for("one-off", "count: 1")
+start("voter")
+wait_for("voter", "error: this replica's server runs in another container")
+one_off.kill()
+wait_for("voter", "count:")
+"""
+    isolated(machine, program, peers="app-0", state_dir="data")
+
+    lines = (machine.folder / "voter").read_text().splitlines()
+    assert any(line.startswith("this replica's server runs in another") for line in lines)

@@ -1,0 +1,141 @@
+"""Forks that skip Python's hooks, under the real uWSGI and without it."""
+
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+from tests.live.joined import Machine, machine, post, until
+from tests.live.test_join import BEGIN, STAY, alone
+
+__all__ = ["machine"]
+
+pytestmark = pytest.mark.live
+
+UWSGI = shutil.which("uwsgi", path=Path(sys.executable).parent)
+needs_uwsgi = pytest.mark.skipif(
+    UWSGI is None, reason="uWSGI is missing: .venv/bin/python -m pip install uwsgi"
+)
+CONNECT = 'connect(".multipaxos/cluster.toml", timeout_seconds=100)'
+WEB = """
+from multipaxos import connect, join
+from multipaxos.recipes import Election
+
+store = %s
+store.set("hits", "0")
+
+def application(request, respond):
+    if request["PATH_INFO"] == "/leader":
+        body = (store.get("has led") or "").encode()
+    else:
+        body = str(store.call("INCR", "count")).encode()
+    respond("200 OK", [("Content-Length", str(len(body)))])
+    return [body]
+"""
+JOINED = (
+    WEB % "join(timeout_seconds=100)"
+    + """
+election = Election(store, key="leader", lease_seconds=3)
+election.start(lambda term, stopping: (store.set("has led", "yes"), stopping.wait()))
+"""
+)
+
+
+def uwsgi(machine: Machine, program, options, peers):
+    """Start uWSGI with *options* in its ini file; return it and its port."""
+    (machine.folder / "web.py").write_text(program)
+    port = machine.port()
+    lines = ["[uwsgi]", "module=web", "need-app=1", f"http-socket=127.0.0.1:{port}"]
+    lines += [f"virtualenv={sys.prefix}", *options.split(), ""]
+    (machine.folder / "web.ini").write_text("\n".join(lines))
+    run = "import os, sys; os.execv(sys.argv[1], sys.argv[1:])"
+    return machine.start("-c", run, UWSGI, "--ini", "web.ini", peers=peers), port
+
+
+@needs_uwsgi
+@pytest.mark.parametrize(
+    "options, named",
+    [
+        ("master=1", "--lazy-apps"),
+        ("processes=2", "--lazy-apps"),
+        ("master=1 py-call-uwsgi-fork-hooks=false", "--lazy-apps"),
+        ("master=1 lazy-apps=1 import=no_threads", "--enable-threads"),
+    ],
+)
+def test_join_names_the_option_that_uwsgi_needs(machine, options, named):
+    """It has started nothing by then."""
+    # New releases of uWSGI always have threads. This is what older releases report by default.
+    (machine.folder / "no_threads.py").write_text("import uwsgi; uwsgi.has_threads = 0")
+    web, _ = uwsgi(machine, JOINED, options, alone(machine))
+
+    web.wait_for(f"start it with {named}")
+
+    assert not (machine.folder / ".multipaxos").exists()
+
+
+@needs_uwsgi
+@pytest.mark.parametrize(
+    "options",
+    ["", "master=1 processes=3 lazy-apps=1", "master=1 processes=3 py-call-uwsgi-fork-hooks=1"],
+)
+def test_join_serves_and_leads_under_uwsgi(machine, options):
+    """Each write counts once, also after the server was killed."""
+    _, port = uwsgi(machine, JOINED, options, alone(machine))
+
+    counted = [until(lambda: post(port, "/")) for _ in range(5)]
+    machine.kill_server()
+    counted += [post(port, "/") for _ in range(5)]
+
+    assert counted == [*map(str, range(1, 11))]
+    assert until(lambda: post(port, "/leader")) == "yes"
+
+
+@needs_uwsgi
+def test_connect_works_with_the_defaults_of_uwsgi(machine):
+    """Each request gets a new worker, which has inherited the master's client."""
+    peers = f"127.0.0.1:{machine.port()}"
+    machine.start("-c", STAY, peers=peers).wait_for("count: 1")
+    options = "master=1 processes=3 max-requests=1 min-worker-lifetime=0"
+    _, port = uwsgi(machine, WEB % CONNECT, options, peers)
+
+    assert [until(lambda: post(port, "/")) for _ in range(6)] == [*"123456"]
+
+
+def test_a_child_that_is_forked_in_c_shares_nothing_with_its_parent(machine):
+    """Whatever the child does first. The parent keeps its connection and its lock."""
+    program = f"""
+import ctypes
+store = {CONNECT}
+lock = Lock(store, key="lock", lease_seconds=1000)
+lock.acquire()
+counts = ReplicatedDict(store, type=int)
+
+@store.atomic
+def count():
+    counts["n"] = counts.get("n", 0) + 1
+    return counts["n"]
+
+def connections():
+    return [session.shell.is_open() for session in store._pool.idle]
+
+def in_child(act):
+    if not (child := ctypes.PyDLL(None).fork()):
+        print(act())
+        os._exit(0)
+    os.waitpid(child, 0)
+
+sys.setswitchinterval(1000)  # No other thread may be asking for the interpreter at the fork.
+for _ in range(2):
+    in_child(lambda: store.call("INCR", "n"))
+    in_child(lambda: store.call("INCR", "n", timeout_seconds=100))
+    in_child(count)
+in_child(lambda: lock.seconds_left > 0)
+in_child(lock.release)
+in_child(store.close)
+print(all(connections()), count(), lock.release())
+"""
+    machine.start("-c", STAY, peers=f"127.0.0.1:{machine.port()}").wait_for("count: 1")
+
+    printed = machine.start("-c", BEGIN + program).finish()
+
+    assert printed.split() == [*"121342", "False", "False", "None", "True", "3", "True"]
