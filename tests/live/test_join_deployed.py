@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
@@ -239,3 +240,14 @@ wait_for("voter", "count:")
 
     lines = (machine.folder / "voter").read_text().splitlines()
     assert any(line.startswith("this replica's server runs in another") for line in lines)
+
+
+def test_a_directory_of_release_0_10_opens(machine):
+    """That release has set the counter to 41. The archive lacks the log and the derived keys."""
+    archive = Path(__file__).parent / "states/bd81fc46-joined.tar.xz"
+    program = f"""
+import shutil
+shutil.unpack_archive({str(archive)!r}, "data")
+print("count:", join(timeout_seconds=100).call("INCR", "starts"))
+"""
+    assert "count: 42" in isolated(machine, program, peers="localhost", state_dir="data")

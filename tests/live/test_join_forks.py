@@ -130,9 +130,9 @@ for _ in range(2):
     in_child(lambda: store.call("INCR", "n", timeout_seconds=100))
     in_child(count)
 in_child(lambda: lock.seconds_left > 0)
-in_child(lock.release)
+in_child(lambda: lock.acquire(timeout_seconds=0))
 in_child(store.close)
-print(all(connections()), count(), lock.release())
+print(all(connections()), count(), lock.seconds_left > 0)
 """
     machine.start("-c", STAY, peers=f"127.0.0.1:{machine.port()}").wait_for("count: 1")
 

@@ -25,6 +25,7 @@ MACHINE_VERSIONS = {
     (0, 8): 9,
     (0, 9): 10,
     (0, 10): 11,
+    (0, 11): 11,
 }
 """The newest version of the built-in machines that each release has."""
 POLL_SECONDS = 1.0
