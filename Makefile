@@ -42,7 +42,7 @@ SKIPPED := build/skipped.txt
 together = mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED) && \
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) $(MAKE) --no-print-directory --jobs=$(1) --output-sync=target $(2) && \
 	$(BIN)/python tools/tell-skipped.py $(SKIPPED)
-.PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage units units-1 units-2 others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 live-3 failover celery applications wheels portable browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage units units-1 units-2 others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 live-3 failover celery applications containers wheels portable browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -61,6 +61,9 @@ celery: test-venv  ## start three servers and Celery's workers, send tasks, kill
 
 applications: test-venv  ## run Django, RQ, BullMQ and others while the master is killed; ARGS="rq" selects some
 	@$(BIN)/python -m tools.applications $(ARGS)
+
+containers: runtime-venv  ## run the manual's files under Docker and Kubernetes, as root; ARGS="--help" shows more
+	@$(BIN)/python -m tools.containers $(ARGS)
 
 wheels: runtime-venv  ## build multipaxos, multipaxos-client and composable-paxos into dist
 	@for project in . packaging/multipaxos-client packaging/composable-paxos; do \

@@ -119,12 +119,23 @@ def check_compose(block: Block, _directory: Path) -> None:
 
 def check_stateful_set(block: Block, _directory: Path) -> None:
     """Find the pods' names on the list of voters, and the directory on their volume."""
-    service, pods = yaml.safe_load_all(block.text)
+    service, budget, pods = yaml.safe_load_all(block.text)
     (container,) = pods["spec"]["template"]["spec"]["containers"]
     variables = {each["name"]: each.get("value") for each in container["env"]}
     name, domain = pods["metadata"]["name"], service["metadata"]["name"]
     assert variables[VARIABLES["peers"]] == ", ".join(f"{name}-{n}.{domain}" for n in range(3))
     assert variables[VARIABLES["directory"]].startswith(container["volumeMounts"][0]["mountPath"])
+    assert variables[VARIABLES["me"]] == f"$(POD_NAME).{domain}"
+    assert budget["spec"]["selector"] == pods["spec"]["selector"]
+
+
+def check_procedure(block: Block, _directory: Path) -> None:
+    """Check the syntax, and our commands in the containers; tools/containers types it all."""
+    if bash := shutil.which("bash"):
+        pasted = re.sub(r"(?m)^\$ ", "", block.text)
+        subprocess.run([bash, "-n", "-c", pasted], check=True)
+    for command in re.findall(r" (multipaxos [\w -]+)", block.text):
+        check_command(command)
 
 
 def check_shown(_block: Block, _directory: Path) -> None:
@@ -226,6 +237,8 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "console course": check_here,  # tests/attack runs it, after the starter is written.
     "console hall": check_shown,  # tests/live/test_objects.py runs it.
     "console join": check_shown,  # tests/live/test_join_guide.py runs it.
+    "console compose": check_procedure,
+    "console kubernetes": check_procedure,
     "console shell": check_elsewhere,
 }
 """Whatever is not in here must not be in a document."""

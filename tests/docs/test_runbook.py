@@ -1,6 +1,7 @@
 """The runbook's blocks, pasted into a shell whose programs only note that they were called."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -16,6 +17,7 @@ BLOCKS = [
     *blocks_in("docs/disasters.md"),
     *(each for each in blocks_in("docs/running.md") if "members" in each.text),
     *(each for each in blocks_in("docs/kubernetes.md") if "restore" in each.text),
+    *(each for each in blocks_in("docs/join.md") if re.search("restore|recover", each.text)),
 ]
 
 
@@ -24,7 +26,7 @@ BLOCKS = [
 @pytest.mark.parametrize("block", [pytest.param(block, id=block.place) for block in BLOCKS])
 def test_a_block_stops_at_its_first_failure(block: Block, tmp_path: Path) -> None:
     """Otherwise a mistyped backup would be followed by the start of an empty cluster."""
-    for name in ("multipaxos", "ssh", "kubectl", "cp", "rm", "sleep"):
+    for name in ("multipaxos", "ssh", "docker", "kubectl", "cp", "rm", "sleep"):
         (tmp_path / name).write_text(PROGRAM)
         (tmp_path / name).chmod(0o755)
     for name in ("monday.backup", "reader.toml"):

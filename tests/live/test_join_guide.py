@@ -11,6 +11,7 @@ import pytest
 from tests.docs.commands import TypedCommand, steps_of
 from tests.docs.documents import blocks_in, files_at, read
 from tests.live.joined import SECRET, Machine, Program, machine, post, until
+from tools.containers.manual import commands
 
 from multipaxos.joining.entries import read_entry
 
@@ -178,10 +179,12 @@ class Deployment:
         """Return what a *command* prints, which must succeed."""
         return self.start(command).finish()
 
-    def follow(self, heading: str) -> None:
-        """Type the commands below *heading*."""
-        for step in steps_under(heading):
-            self.command(step.command)
+    def follow(self, heading: str, only: str = "") -> None:
+        """Type the commands that Compose runs in a voter below *heading*, with files for pipes."""
+        typed = "\n".join(commands(GUIDE, heading.lstrip("# "), "compose"))
+        for command, file in re.findall(r"app-0 (multipaxos [\w -]+)(?:[<>](\S+))?", typed):
+            if re.search(only, command):
+                self.command(command.replace(" - ", f" {file} "))
 
     def wait_until_written(self, kept: str = "yes") -> None:
         """Wait until each replica writes again, and reads the value that was *kept*."""
@@ -211,19 +214,21 @@ def test_one_voter_grows_to_three_and_five_and_shrinks_to_one(machine: Machine) 
     deployment.deploy(3, voters=3)
     deployment.running["app-0"].wait_for(deployment.spelled("multipaxos members add app-2 --conf"))
     deployment.running["app-1"].wait_for(deployment.spelled("multipaxos members add app-1 --conf"))
-    deployment.follow("### Add voters")
+    for name in ("app-1", "app-2"):
+        deployment.command(f"multipaxos members add {name}")
     deployment.wait_until_serving(3)
 
     deployment.deploy(5, voters=5)
     deployment.running["app-0"].wait_for(deployment.spelled("multipaxos members add app-4"))
-    for name in ("app-3", "app-4"):
-        deployment.command(f"multipaxos members add {name}")
+    deployment.follow("### Add voters")
     deployment.wait_until_serving(5)
 
     deployment.deploy(5, voters=1)
     deployment.running["app-0"].wait_for(deployment.spelled("multipaxos members remove app-4"))
     deployment.wait_until_serving(5)
     deployment.follow("### Remove voters")
+    for name in ("app-2", "app-1"):
+        deployment.command(f"multipaxos members remove {name}")
     for name in [*deployment.entries][1:]:
         deployment.running[name].wait_for("is neither on the list nor a member")
         assert machine.server(name) is None
@@ -236,7 +241,7 @@ def test_a_backup_is_restored_onto_empty_volumes(machine: Machine) -> None:
     deployment = Deployment(machine, voters=3)
     deployment.deploy(4, voters=3)
     deployment.wait_until_serving(3)
-    deployment.follow("## Operate it")
+    deployment.follow("### Back up")
     deployment.command("multipaxos set kept no")
 
     deployment.lose("app-0", "app-1", "app-2")
@@ -260,11 +265,11 @@ def test_three_voters_return_after_two_volumes_are_lost(machine: Machine) -> Non
         until(lambda: re.search("(?m)^server .* waiting cannot help", program.printed))  # noqa: B023
         until(lambda: re.search("(?m)^error: .* waiting cannot help", program.printed))  # noqa: B023
     assert "waiting cannot help" in deployment.command("multipaxos status")
-    deployment.follow("### When two of three volumes are lost")
+    deployment.follow("### When two of three volumes are lost", only="backup|recover")
     for name in ("app-1", "app-2"):
         deployment.running[name].wait_for("a restart alone would not help")
         for path in machine.folder.glob(f"{name}/{deployment.uid(name)}.*"):
             path.unlink()
-    deployment.follow("### Add voters")
+    deployment.follow("### When two of three volumes are lost", only="members add")
 
     deployment.wait_until_serving(3)

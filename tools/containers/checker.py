@@ -1,0 +1,103 @@
+"""
+Checks the writers' calls, and measures their stalls.
+
+Each writer increments a counter that nobody else writes, one call at a time. So each acknowledged
+call adds exactly one, and any other call adds at most one.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from tools.containers.failure import PlayError
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
+class Call:
+    """One increment. Its times are by the monotonic clock, which all containers share."""
+
+    replica: str
+    address: str
+    key: str
+    """The writer's counter. A restarted replica has a new one."""
+    number: int
+    """The writer numbers its calls from 1."""
+    began: float
+    at: float
+    """When the call ended."""
+    count: int | None
+    """What the call returned; None if it raised the *error*."""
+    error: str
+
+
+@dataclass(kw_only=True)
+class Measurement:
+    """What the writers saw during one act."""
+
+    acknowledged: int = 0
+    failed: int = 0
+    failed_at_start: int = 0
+    """Failed calls of new processes that had not yet reached the cluster."""
+    stall_seconds: float = 0.0
+    """The longest time from the start of a call to the writer's next acknowledgement."""
+    example: str = ""
+    """The error of one failed call."""
+
+
+def check_writes(calls: Iterable[Call], stored: Mapping[str, int], *, read_at: float) -> None:
+    """
+    Raise PlayError if a write was lost or doubled.
+
+    The read of the *stored* counters began at *read_at*. The *calls* must reach beyond its end.
+    """
+    for key, own in _by_writer(calls).items():
+        number = count = least = 0
+        for call in own:
+            if call.count is not None:
+                _check_count(key, call.count, least=count + 1, most=count + call.number - number)
+                number, count = call.number, call.count
+                least = count if call.at < read_at else least
+        # A writer may have been killed during one more call.
+        most = count + own[-1].number - number + 1
+        _check_count(key, stored.get(key, 0), least=least, most=most)
+
+
+def check_kept(calls: Iterable[Call], stored: Mapping[str, int]) -> None:
+    """Raise PlayError unless the *stored* counters include all acknowledged *calls*."""
+    for call in calls:
+        if (count := stored.get(call.key, 0)) < (call.count or 0):
+            raise PlayError(f"a write was lost: {call.key} is {count}, and was {call.count}")
+
+
+def measure(calls: Iterable[Call], *, since: float) -> Measurement:
+    """Sum up the *calls* that ended after *since*."""
+    seen = Measurement()
+    for own in _by_writer(calls).values():
+        has_started, waits_since = False, None
+        for call in own:
+            waits_since = call.began if waits_since is None else waits_since
+            if call.at >= since:
+                seen.acknowledged += call.count is not None
+                seen.failed_at_start += call.count is None and not has_started
+            if call.at >= since and has_started:
+                seen.stall_seconds = max(seen.stall_seconds, call.at - waits_since)
+                if call.count is None:
+                    seen.failed += 1
+                    seen.example = f"{call.replica} at {call.at:.1f}: {call.error}"
+            if call.count is not None:
+                has_started, waits_since = True, None
+    return seen
+
+
+def _by_writer(calls: Iterable[Call]) -> dict[str, list[Call]]:
+    writers = defaultdict[str, list[Call]](list)
+    for call in sorted(calls, key=lambda call: call.number):
+        writers[call.key].append(call)
+    return writers
+
+
+def _check_count(key: str, count: int, *, least: int, most: int) -> None:
+    if count < least:
+        raise PlayError(f"a write was lost: {key} is {count}, and must be at least {least}")
+    if count > most:
+        raise PlayError(f"a write was doubled: {key} is {count}, and must be at most {most}")

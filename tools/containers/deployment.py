@@ -1,0 +1,106 @@
+"""What the play needs from a deployment, and what the guide's two deployments have in common."""
+
+import json
+from abc import ABC, abstractmethod
+from typing import Any, ClassVar
+
+from tools.containers.failure import wait_until
+from tools.containers.load import Load
+from tools.containers.manual import GUIDE, commands
+from tools.containers.sandbox import Sandbox
+from typing_extensions import override
+
+
+class Deployment(ABC):
+    """A cluster and its writers, under one engine."""
+
+    start_engine: ClassVar[str]
+    """The command that starts the engine."""
+    describe: ClassVar[str]
+    """The command that shows the containers and their logs."""
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.sandbox, self.load = sandbox, Load(sandbox)
+        self.run = sandbox.run
+        self.paused: set[str] = set()
+        """The replicas that the current act has paused. Their calls are not measured."""
+
+    @abstractmethod
+    def deploy(self) -> None:
+        """Start a new cluster, as the manual says."""
+
+    @abstractmethod
+    def writers(self) -> list[str]:
+        """Return the host names of the containers that should be writing."""
+
+    @abstractmethod
+    def settle(self) -> None:
+        """Wait until all servers work."""
+
+
+class JoinedDeployment(Deployment):
+    """The replicas of docs/join.md."""
+
+    kind: ClassVar[str]
+    """The word that marks this engine's blocks in the guide."""
+    voter_count = 3
+
+    @property
+    def voters(self) -> list[str]:
+        """The replicas that should vote."""
+        return [f"app-{number}" for number in range(self.voter_count)]
+
+    @abstractmethod
+    def run_in(self, replica: str, command: str) -> str:
+        """Run *command* in *replica*, and return its output."""
+
+    @abstractmethod
+    def signal(self, replica: str, name: str) -> None:
+        """Send the signal *name* to all processes of *replica*."""
+
+    @abstractmethod
+    def lose_volumes(self, *replicas: str) -> None:
+        """Stop the *replicas* together, and start them on empty volumes."""
+
+    @abstractmethod
+    def destroy(self) -> None:
+        """Delete the replicas, their volumes and their secret."""
+
+    def edit_file(self, *, services: int = 3, listed: int = 3) -> None:
+        """Make the edits that the guide describes in words. Does nothing by default."""
+
+    def name_new_image(self) -> None:
+        """Make the edit that precedes a new release. Does nothing by default."""
+
+    def procedure(self, heading: str) -> list[str]:
+        """Return this engine's commands under *heading* in the guide."""
+        return commands(GUIDE, heading, self.kind)
+
+    def follow(self, heading: str) -> None:
+        """Type the commands under *heading*."""
+        for command in self.procedure(heading):
+            self.run(command)
+
+    def status(self) -> list[dict[str, Any]]:
+        """Return what each server says of itself."""
+        return [*json.loads(self.run_in("app-0", "multipaxos status --json")).values()]
+
+    def metrics(self, voter: str) -> dict[str, float]:
+        """Return the series on the metrics page of *voter*."""
+        page = self.run(f"curl -fsS --max-time 20 {self.load.address_of(voter)}:9100/metrics")
+        lines = (line.rpartition(" ") for line in page.splitlines() if not line.startswith("#"))
+        return {series: float(value) for series, _, value in lines}
+
+    def master(self) -> str:
+        """Return the replica whose server is the master."""
+        uid = wait_until(lambda: self.status()[0].get("master"), "there is a master")
+        return next(voter for voter in self.voters if uid.startswith(voter))
+
+    @override
+    def settle(self) -> None:
+        def all_vote() -> bool:
+            serving = [each for each in self.status() if each.get("phase") == "serving"]
+            votes = [sum(member["votes"] for member in each["members"]) for each in serving]
+            return votes == [self.voter_count] * self.voter_count
+
+        wait_until(all_vote, f"{self.voter_count} voters serve")

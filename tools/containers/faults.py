@@ -1,0 +1,68 @@
+"""What happens to a deployment in everyday life. The victim is the master, unless one is named."""
+
+import time
+
+from tools.containers.deployment import JoinedDeployment
+from tools.containers.failure import PlayError, wait_until
+from tools.containers.kubernetes import Kubernetes
+
+PAUSE_SECONDS = 15
+DNS_DOWN_SECONDS = 60
+
+
+def roll_out(pods: Kubernetes, times: int = 1) -> None:
+    """Restart all pods. Only the startup probe separates one rollout from the next."""
+    for _ in range(times):
+        pods.run("kubectl rollout restart statefulset/app")
+        pods.run("kubectl rollout status statefulset/app")
+
+
+def scale(pods: Kubernetes) -> None:
+    """Add two replicas that are only clients, let them write, and take them away again."""
+    pods.run("kubectl scale statefulset/app --replicas 5")
+    pods.settle()
+    pods.run("kubectl scale statefulset/app --replicas 3")
+    pods.run("kubectl wait --for=delete --timeout=5m pod/app-3 pod/app-4")
+
+
+def evict(pods: Kubernetes, victim: str = "") -> None:
+    """Evict a voter, and check that Kubernetes refuses to evict a second one meanwhile."""
+    victim = victim or pods.master()
+    second, uid = max({*pods.voters} - {victim}), pods.uid_of(victim)
+    pods.evict(victim)
+    try:
+        pods.evict(second)
+    except PlayError as error:
+        if "disruption budget" not in str(error):
+            raise
+    else:
+        raise PlayError(f"Kubernetes has evicted {second} together with {victim}")
+    wait_until(lambda: pods.uid_of(victim) != uid, f"{victim} is replaced")
+
+
+def kill(replicas: JoinedDeployment, victim: str = "") -> None:
+    """Kill all processes of a voter, and leave the restart to the engine."""
+    replicas.signal(victim or replicas.master(), "KILL")
+
+
+def pause(replicas: JoinedDeployment, victim: str = "") -> None:
+    """Freeze a voter for longer than a call waits. Its connections stay open."""
+    victim = victim or replicas.master()
+    replicas.paused.add(victim)
+    replicas.signal(victim, "STOP")
+    time.sleep(PAUSE_SECONDS)
+    replicas.signal(victim, "CONT")
+
+
+def lose_volume(replicas: JoinedDeployment, victim: str = "") -> None:
+    """Restart a voter on an empty volume."""
+    replicas.lose_volumes(victim or replicas.master())
+
+
+def stop_dns(pods: Kubernetes, victim: str = "") -> None:
+    """Delete a voter's pod while DNS answers nothing, so that each lookup runs into its timeout."""
+    victim = victim or pods.master()
+    pods.run("kill -STOP $(cat /run/coredns.pid)")
+    pods.run(f"kubectl delete pod {victim} --wait=false")
+    time.sleep(DNS_DOWN_SECONDS)
+    pods.run("kill -CONT $(cat /run/coredns.pid)")

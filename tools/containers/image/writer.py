@@ -1,0 +1,72 @@
+"""Runs in each replica: increments a counter of its own, and reports each call to collect.py."""
+
+import importlib
+import itertools
+import json
+import logging
+import os
+import socket
+import threading
+import time
+import uuid
+from contextlib import suppress
+
+from fastapi import FastAPI
+from typing_extensions import override
+
+from multipaxos import connect, join
+from multipaxos.client.value import Value
+
+COLLECTOR = ("192.0.2.1", 9999)
+PAUSE_SECONDS = 0.2
+
+
+def report(**fields: object) -> None:
+    """Send *fields* to the collector. The checker treats a lost report as an unknown outcome."""
+    fields |= {"replica": socket.gethostname(), "at": time.monotonic()}
+    with socket.socket(type=socket.SOCK_DGRAM) as sender, suppress(OSError):
+        sender.sendto(json.dumps(fields).encode(), COLLECTOR)
+
+
+class ReportingHandler(logging.Handler):
+    """Puts the program's log between the reports of its calls."""
+
+    @override
+    def emit(self, record: logging.LogRecord) -> None:
+        report(log=self.format(record))
+
+
+def write(store: Value) -> None:
+    """Increment a new counter for ever."""
+    key = f"counters/{socket.gethostname()}/{uuid.uuid4().hex[:8]}"
+    for number in itertools.count(1):
+        began, count, error = time.monotonic(), None, ""
+        try:
+            count = store.increment(key)
+        except Exception as raised:  # noqa: BLE001 - any exception is a failed call
+            error = f"{type(raised).__name__}: {raised}"
+        report(key=key, number=number, began=began, count=count, error=error)
+        time.sleep(PAUSE_SECONDS)
+
+
+def with_writer(app: FastAPI, store: Value) -> FastAPI:
+    """Start to write to *store*, and let *app* show all counters."""
+    logging.getLogger("multipaxos").addHandler(ReportingHandler())
+    threading.Thread(target=write, args=(store,), daemon=True).start()
+
+    @app.get("/counters")
+    def counters() -> dict[str, int]:
+        stored = store.get_prefix("counters/", timeout_seconds=30)
+        return {key: int(count) for key, count in stored.items()}
+
+    return app
+
+
+def beside_the_guide_s_app() -> FastAPI:
+    """Return the application of docs/join.md, with a writer."""
+    return with_writer(importlib.import_module("app").app, join())
+
+
+def as_a_client() -> FastAPI:
+    """Return an application that only writes to the standalone servers that SERVERS names."""
+    return with_writer(FastAPI(), connect(os.environ["SERVERS"]))

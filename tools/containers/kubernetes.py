@@ -1,0 +1,68 @@
+"""The guide's manifests, on a Kubernetes of one node."""
+
+import json
+
+from tools.containers.deployment import JoinedDeployment
+from tools.containers.failure import wait_until
+from tools.containers.manual import GUIDE, blocks
+from typing_extensions import override
+
+
+class Kubernetes(JoinedDeployment):
+    """A StatefulSet of three voters, in a namespace that admits only restricted pods."""
+
+    kind = "kubernetes"
+    start_engine = "/scripts/start-kubernetes.sh"
+    describe = (
+        "kubectl describe pods --all-namespaces; "
+        "tail -n 100 /var/log/containers/* /var/lib/disks/*/multipaxos/server.log"
+    )
+
+    @override
+    def deploy(self) -> None:
+        (manifests,) = blocks(GUIDE, "With Kubernetes", "yaml kubernetes")
+        (self.sandbox.home / "hall.yaml").write_text(manifests, encoding="utf-8")
+        self.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
+        self.follow("With Kubernetes")
+
+    @override
+    def writers(self) -> list[str]:
+        replicas = int(self.run("kubectl get statefulset app --template '{{.spec.replicas}}'"))
+        return [f"app-{number}" for number in range(replicas)]
+
+    @override
+    def settle(self) -> None:
+        self.load.wait_for(self.writers())
+        self.run("kubectl rollout status statefulset/app")
+        super().settle()
+        allowed = "kubectl get pdb hall --template '{{.status.disruptionsAllowed}}'"
+        wait_until(lambda: self.run(allowed) == "1", "the budget allows an eviction")
+
+    @override
+    def run_in(self, replica: str, command: str) -> str:
+        return self.run(f"kubectl exec {replica} -- {command}")
+
+    @override
+    def signal(self, replica: str, name: str) -> None:
+        path = "{.status.containerStatuses[0].containerID}"
+        container = self.run(f"kubectl get pod {replica} -o jsonpath='{path}'").rpartition("/")[2]
+        self.run(f"ctr --namespace k8s.io tasks kill --all --signal SIG{name} {container}")
+
+    @override
+    def lose_volumes(self, *replicas: str) -> None:
+        self.run(f"/scripts/add-volumes.sh {len(replicas)}")
+        self.run("kubectl delete " + " ".join(f"pvc/data-{each} pod/{each}" for each in replicas))
+
+    @override
+    def destroy(self) -> None:
+        self.run("kubectl delete --filename hall.yaml && kubectl delete secret,pvc --all")
+
+    def evict(self, pod: str) -> None:
+        """Ask to evict *pod*, as a node's drain does. Raises PlayError if that is refused."""
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        path = f"/api/v1/namespaces/default/pods/{pod}/eviction"
+        self.run(f"echo '{json.dumps(eviction)}' | kubectl create --raw {path} --filename -")
+
+    def uid_of(self, pod: str) -> str:
+        """Return the id that distinguishes *pod* from its successor of the same name."""
+        return self.run(f"kubectl get pod {pod} -o jsonpath={{.metadata.uid}}")

@@ -1,0 +1,71 @@
+"""Follows the writers in one sandbox, and gives their calls to the checker."""
+
+import json
+import time
+from collections.abc import Collection
+
+from tools.containers.checker import Call, check_kept, check_writes
+from tools.containers.failure import wait_until
+from tools.containers.sandbox import Sandbox
+
+
+class Load:
+    """The calls of all writers, which scripts/collect.py appends to a file."""
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        self._sandbox = sandbox
+        self._path, self._offset = sandbox.logs / "writers.jsonl", 0
+        self._calls: list[Call] = []
+        self._restored_at = 0.0
+        """Calls that began earlier may have been taken back on purpose."""
+        self._path.touch()
+        sandbox.run(
+            "ip address add 192.0.2.1/32 dev lo && "
+            "setsid --fork python3 /scripts/collect.py >>/logs/writers.jsonl 2>/logs/collect.log"
+        )
+
+    def calls(self) -> list[Call]:
+        """Return the calls that have been reported so far."""
+        with self._path.open("rb") as file:
+            file.seek(self._offset)
+            while (line := file.readline()).endswith(b"\n"):
+                self._offset += len(line)
+                if "log" not in (report := json.loads(line)):
+                    self._calls.append(Call(**report))
+        return self._calls
+
+    def address_of(self, replica: str) -> str:
+        """Return the address from which *replica* has last reported."""
+        return next(call.address for call in reversed(self.calls()) if call.replica == replica)
+
+    def wait_for(self, replicas: Collection[str]) -> None:
+        """Wait until each of the *replicas* has made a new write."""
+        now = time.monotonic()
+
+        def writing() -> set[str]:
+            return {call.replica for call in self.calls() if call.began > now and call.count}
+
+        wait_until(lambda: writing() >= {*replicas}, f"all of {', '.join(replicas)} write")
+
+    def audit(self, replicas: Collection[str]) -> None:
+        """Check all writes against the counters, which one of the running *replicas* reads."""
+        self.wait_for(replicas)
+        read_at, stored = time.monotonic(), self._counters(min(replicas))
+        self.wait_for(replicas)
+        calls = (call for call in self.calls() if call.began > self._restored_at)
+        check_writes(calls, stored, read_at=read_at)
+
+    def acknowledged(self) -> list[Call]:
+        """Return the calls that a backup must contain if it begins now."""
+        return [call for call in self.calls() if call.began > self._restored_at and call.count]
+
+    def audit_restore(self, replicas: Collection[str], kept: Collection[Call]) -> None:
+        """Check that the calls in *kept* have survived. Other writes up to now may be lost."""
+        assert kept, "without any calls, an empty cluster would pass"
+        self.wait_for(replicas)
+        check_kept(kept, self._counters(min(replicas)))
+        self._restored_at = time.monotonic()
+
+    def _counters(self, replica: str) -> dict[str, int]:
+        url = f"{self.address_of(replica)}:8000/counters"
+        return dict(json.loads(self._sandbox.run(f"curl -fsS --retry 5 --retry-connrefused {url}")))

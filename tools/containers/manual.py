@@ -1,0 +1,30 @@
+"""Takes files and commands from the manual, so that the play runs what a reader would copy."""
+
+import re
+from functools import cache
+from pathlib import Path
+
+from tools.containers.failure import PlayError
+
+ROOT = Path(__file__).resolve().parents[2]
+GUIDE = "docs/join.md"
+
+
+def blocks(page: str, heading: str, kind: str) -> list[str]:
+    """Return the code blocks of one *kind* between *heading* and the next heading."""
+    sections = (part.lstrip("# ").partition("\n") for part in _read(page).split("\n##"))
+    section = next((text for title, _, text in sections if title == heading), "")
+    if found := re.findall(rf"(?ms)^```{kind}\n(.*?)^```$", section):
+        return found
+    raise PlayError(f"{page} has no block of the kind {kind!r} under {heading!r}")
+
+
+def commands(page: str, heading: str, kind: str = "shell") -> list[str]:
+    """Return the commands in the console blocks under *heading*, without their prompts."""
+    session = "".join(blocks(page, heading, f"console {kind}"))
+    return [command.strip() for command in re.split(r"(?m)^\$ ", session)[1:]]
+
+
+@cache
+def _read(page: str) -> str:
+    return (ROOT / page).read_text(encoding="utf-8")

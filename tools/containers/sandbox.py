@@ -1,0 +1,78 @@
+"""Namespaces without a route out, in which one engine runs. scripts/sandbox.sh does the work."""
+
+import os
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tools.containers.failure import PlayError
+
+SCRIPTS = Path(__file__).resolve().parent / "scripts"
+COMMAND_SECONDS_MAX = 900
+
+
+def why_no_sandbox() -> str:
+    """Say what this machine lacks, or return an empty string."""
+    if not Path("/sys/fs/cgroup/memory/tasks").exists() or os.geteuid() != 0:
+        return "The engines need root, on Linux with cgroup v1."
+    if not (shutil.which("unshare") and shutil.which("nsenter")):
+        return "Install util-linux, for unshare and nsenter."
+    return ""
+
+
+class Sandbox:
+    """A running sandbox, whose files are in *folder*."""
+
+    def __init__(self, folder: Path) -> None:
+        self.home, self.logs = folder / "home", folder / "logs"
+        self.enter = [str(SCRIPTS / "sandbox.sh"), "enter", str(folder)]
+        """These words run the command that follows them inside the sandbox."""
+
+    def run(self, command: str) -> str:
+        """Type *command* into bash, and return its output. Raises PlayError if it fails."""
+        self._log(f"[{time.monotonic():.1f}] $ {command}\n")
+        done = subprocess.run(  # noqa: S603 - our own commands
+            [*self.enter, "timeout", "--verbose", str(COMMAND_SECONDS_MAX), "bash", "-c", command],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        self._log(done.stdout + done.stderr)
+        if done.returncode:
+            ending = done.stdout[-500:] + done.stderr[-1000:]
+            raise PlayError(f"exit code {done.returncode} from: {command}\n{ending}")
+        return done.stdout
+
+    def edit(self, name: str, *, old: str, new: str) -> None:
+        """Replace text in a file of the home directory, as the manual tells its reader to."""
+        text = (self.home / name).read_text(encoding="utf-8")
+        if old not in text:
+            raise PlayError(f"{name} does not contain {old!r}")
+        (self.home / name).write_text(text.replace(old, new), encoding="utf-8")
+
+    def _log(self, text: str) -> None:
+        with (self.logs / "commands.log").open("a", encoding="utf-8") as log:
+            log.write(text)
+
+
+@contextmanager
+def sandbox_in(folder: Path, *, engines: Path, images: Path) -> Iterator[Sandbox]:
+    """
+    Keep a sandbox with the *engines* and *images* in these folders.
+
+    The sandbox removes itself when our pipe closes, so also if this process is killed.
+    """
+    with subprocess.Popen(  # noqa: S603 - our own commands
+        [SCRIPTS / "sandbox.sh", "hold", folder, engines, images],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        start_new_session=True,
+    ) as holder:
+        assert holder.stdout is not None
+        if holder.stdout.readline() != b"ready\n":
+            raise PlayError("the sandbox did not start; the reason is above")
+        yield Sandbox(folder)
