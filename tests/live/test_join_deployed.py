@@ -188,6 +188,23 @@ for name in ("client", "voter"):
     assert "disk-3/data: No space left on device." in printed
 
 
+def test_a_server_starts_once_its_disk_is_writable(machine):
+    """The program need not be restarted."""
+    program = """
+sh("mkdir disk; mount -t tmpfs -o ro disk disk")
+store = join(directory="disk/data", timeout_seconds=1)
+said = ""
+while "Read-only file system" not in said:
+    try:
+        store.get("key")
+    except ClientError as error:
+        said = str(error)
+sh("mount -o remount,rw disk")
+print("written:", until_it_works(lambda: store.set("key", "value")))
+"""
+    assert "written: True" in isolated(machine, program, peers="127.0.0.1")
+
+
 def test_a_client_fails_over_while_dns_is_down(machine):
     """It has never been connected to the server that it needs then."""
     program = """

@@ -1,5 +1,6 @@
 """The steps of the play, in order. Faults and checks are ours; the work is the manual's."""
 
+import re
 import shlex
 import sys
 import time
@@ -10,7 +11,8 @@ from pathlib import Path
 from tools.hosts.machines import CHECKOUT, WAIT_SECONDS, run, wait_for
 from tools.hosts.operator import Operator, blocks, manual
 
-LAST_RELEASE = "418bc40b"
+LAST_RELEASE, LAST_VERSION = "418bc40b", "0.9.0"
+"""The last release with an older state machine, so that the upgrade has a switch to finish."""
 
 FIRST_DAY = "running.md#Three servers on three hosts"
 SET_UP, DOWNLOAD = manual(FIRST_DAY)
@@ -19,6 +21,7 @@ SET_UP, DOWNLOAD = manual(FIRST_DAY)
 (RESTORE,) = manual("disasters.md#Restore")
 DRILL, WIPE = manual("disasters.md#Drill")
 UPGRADE, FINISH, GO_BACK = manual("upgrading.md#The steps")
+GO_BACK = [re.sub(r"\d+\.\d+\.\d+", LAST_VERSION, line) for line in GO_BACK]
 (HAND_OVER,) = manual("running.md#Move the master")
 REPLACE, GROW, RETIRE = manual("running.md#Change the members")
 LOOK, RECOVER, FORGET = manual("disasters.md#When a majority is gone for good")

@@ -13,7 +13,7 @@ from multipaxos.trace import printable
 
 
 @click.command()
-@timeout_option(default=2.0)
+@timeout_option(default=5.0)
 def ready(timeout_seconds: float) -> None:
     """
     Tell whether a rollout may go on from this replica of a program that uses join.

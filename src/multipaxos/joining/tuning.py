@@ -19,8 +19,8 @@ def read_tuning(given: object, what: str) -> dict[str, float]:
     table = _parse(given) if isinstance(given, str) else given
     if not (isinstance(table, Mapping) and all(isinstance(key, str) for key in table)):
         raise ConfigError(
-            f'{what} must be a dict, or a text such as "lease_seconds=2, lease_reads=false", not '
-            f"{given!r}"
+            f'{what} must be a dict, or a text such as "lease_seconds=2, lease_reads=false" in '
+            f"which each value is a plain number, true or false, not {given!r}"
         )
     try:
         read_table(
