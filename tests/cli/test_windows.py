@@ -29,7 +29,7 @@ ONLY_FOR_SERVERS = (
     *("__main__", ".runtime.", ".proxy.", ".embedding", ".bench", ".cli.server", ".cli.restore"),
     *(".cli.cluster", ".cli.demo", ".cli.lock", ".cli.watchdog", ".testing", ".patroni.multipaxos"),
     *(".simulation.redis.", ".workloads.redis.", ".front_end.port.", ".valkey."),
-    *(".cli.valkey_files", ".joining"),
+    *(".cli.valkey_files", ".cli.ready", ".joining"),
 )
 """Parts of the names of modules that nobody has to import on Windows."""
 
