@@ -9,6 +9,7 @@ from tests.servers.cluster import Cluster
 
 from multipaxos.cli import main
 from multipaxos.joining import identity, readiness
+from multipaxos.joining.directory import ServerStatus, write_status
 from multipaxos.joining.entries import Lookup
 from multipaxos.joining.readiness import Answer
 
@@ -85,6 +86,15 @@ def test_a_voter_without_a_server_says_why(site):
 
     site.dns = Lookup()
     assert site.ready() == "1 Not ready: its own name, a, does not resolve yet."
+
+
+def test_a_running_server_is_not_said_to_wait_for_its_name(site):
+    """Asking DNS once more would also outlast the probe's timeout."""
+    del site.answers["a"]
+    site.dns = Lookup()
+    write_status(site.directory, ServerStatus(has_ended=False))
+
+    assert site.ready().endswith("a, does not answer: Connection refused.")
 
 
 def test_a_listed_replica_that_has_yet_to_be_added_is_ready(site):

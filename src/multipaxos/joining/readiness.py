@@ -82,8 +82,10 @@ def _check_server(settings: Settings, own: Entry, answer: Answer) -> None:
     # On a full disk, a server runs on until it has used up the space that it has set aside.
     check_writable(settings.directory)
     if answer.failure:
-        check_startable(settings.directory, own)
-        why = read_status(settings.directory).failure or answer.failure
+        status = read_status(settings.directory)
+        if status.has_ended:
+            check_startable(settings.directory, own)
+        why = status.failure or answer.failure
         raise NotReadyError(f"this replica's server, {own.uid}, does not answer: {why}")
 
 

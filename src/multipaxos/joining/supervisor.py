@@ -18,7 +18,14 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.directory import LOG, RELAY, SERVER, USERS, Locks, own_network, read_status
 from multipaxos.joining.entries import Entry, listed
 from multipaxos.joining.files import write_files
-from multipaxos.joining.identity import NoVoter, check_owner, check_startable, find_own, owner_of
+from multipaxos.joining.identity import (
+    NoVoter,
+    check_owner,
+    check_startable,
+    check_writable,
+    find_own,
+    owner_of,
+)
 from multipaxos.joining.launch import has_ended, launch
 from multipaxos.joining.relay import relay_log
 from multipaxos.joining.settings import STOPPED_VARIABLE, Settings
@@ -188,6 +195,7 @@ class Supervisor:
                 self._back_off()
             self._has_launched = False
         elif not read_status(self._directory).has_ended:
+            check_writable(self._directory)  # On a full disk, a server cannot note why it ends.
             self._say(logging.WARNING, "this replica's server was killed, and is started again")
 
     def _watch(self) -> None:
