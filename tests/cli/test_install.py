@@ -47,7 +47,8 @@ def play(
 
     A small letter is a visit to a host that keeps running, and a capital one a restart. A host's
     script exits with its entry in *codes*, where ``?a`` stands for the check of A, and ``!a`` for
-    the question whether A has data. *ask* returns the statuses after the visits so far.
+    the question whether A has data. ``(A)`` installs A without starting it. *ask* returns the
+    statuses after the visits so far.
     """
     visits: list[str] = []
 
@@ -56,6 +57,9 @@ def play(
             return codes.get(f"!{uid.lower()}", 0)
         if "--check" in options:
             return codes.get(f"?{uid.lower()}", 0)
+        if "--no-start" in options:
+            visits.append(f"({uid})")
+            return codes.get(visits[-1], 0)
         visits.append(uid.lower() if "--keep-running" in options else uid)
         return codes.get(visits[-1], install.EXIT_NEEDS_RESTART if options else 0)
 

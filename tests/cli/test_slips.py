@@ -139,13 +139,13 @@ def install(words: str, codes: dict[str, int], before: Found, chain: str) -> tup
         ("", NEW | {"!c": 255}, True),
         ("", NEW | {"!b": 0}, False),
         ("--force", NEW, False),
-        ("A B C", NEW, False),
+        ("A B C", NEW | {"!b": 0}, False),
     ],
 )
 def test_a_set_up_that_has_had_a_cluster_founds_no_empty_one(
     words: str, codes: dict[str, int], before: Found, is_refused: bool
 ) -> None:
-    """Its first installation does, and so does one with named hosts."""
+    """Its first installation does."""
     run(f"setup main {THREE}")
     assert install("", NEW, STOPPED, "9c61")[1].exit_code == 0
 
@@ -153,6 +153,31 @@ def test_a_set_up_that_has_had_a_cluster_founds_no_empty_one(
 
     assert (visits, result.exit_code) == (("", 1) if is_refused else ("abc", 0))
     assert ("neither a state nor a backup on A, B" in result.output) == is_refused
+
+
+@pytest.mark.parametrize("codes", [NEW, dict.fromkeys(NEW, 255)])
+def test_rebuilt_hosts_are_installed_without_being_started(codes: dict[str, int]) -> None:
+    """They need the program for a restore. A host that is still booting may be empty too."""
+    run(f"setup main {THREE}")
+    install("", NEW, STOPPED, "9c61")
+
+    visits, result = install("A B C", codes, STOPPED, "e0")
+
+    assert (visits, result.exit_code) == ("(A)(B)(C)", 0)
+    assert "No server was started" in result.output
+    assert install("A", codes | {"(A)": 2}, STOPPED, "e0")[1].exit_code == 1
+
+
+def test_a_host_that_awaits_a_backup_has_a_file_for_the_drill_to_delete(host: Path) -> None:  # noqa: F811
+    """That file is not taken for data."""
+    shutil.rmtree(host / "var")
+    (host / "state").write_text("dead\n")
+
+    assert script(host, "--no-start")[0] == 0
+
+    assert (host / "state").read_text() == "dead\n"
+    assert [path.name for path in (host / "var").iterdir()] == ["A.lock"]
+    assert script(host, "--check", "--has-data")[0] == EXIT_NEVER_HAD_DATA
 
 
 def test_the_hosts_speak_for_a_folder_that_has_noted_no_cluster() -> None:
@@ -165,12 +190,12 @@ def test_the_hosts_speak_for_a_folder_that_has_noted_no_cluster() -> None:
 
 
 def test_an_empty_cluster_is_taken_for_the_set_up_s_own_only_by_force() -> None:
-    """Named hosts may form one, and so may hosts that reboot. No proxy is sent there."""
+    """Hosts that reboot may form it. No proxy is sent there."""
     run(f"setup main {THREE} --proxy P=10.0.0.7")
     install("", NEW, STOPPED, "9c61")
     empty = statuses("ABC", "ABC", chain="e0")
 
-    assert install("A B C", NEW, STOPPED, "e0")[1].exit_code == 0
+    assert install("A B C", {}, STOPPED, "e0")[1].exit_code == 0
     for before, order in ((empty, ""), (STOPPED, "abc")):
         visits, result = install("", {}, before, "e0")
         assert (visits, result.exit_code) == (order, 1)

@@ -251,11 +251,36 @@ def mistype_backup(you: Operator) -> None:
     you.type(install, code=1, says="neither a state nor a backup")  # As with a folder of 0.9.0.
     you.type("mv ~/origin ~/main/cluster.origin; mv ~/chain ~/main/cluster.chain || :")
     you.type(f"{STATUS} --check", code=1)
-    you.type(f"{install} A B C")
+    you.type(f"{install} A B C", says="No server was started")
+    for name in "ABC":  # As a reboot would.
+        you.type(f"ssh {you.hosts[name].address} systemctl start --no-block multipaxos@{name}")
+    you.await_serving("ABC")
     you.type(install, code=1, says="a new one has begun without data on A, B, C")
     you.type(f"bash -c {shlex.quote(pasted)}")
     you.await_serving("ABC")
     you.type("multipaxos get before-slip", says="yes")
+    you.await_writes()
+    you.excuse(since)
+    _use_proxy(you)
+
+
+@step
+def rebuild_all(you: Operator) -> None:
+    """Lose all hosts, rebuild them at their addresses, and restore. Nothing serves before that."""
+    since = time.time()
+    you.type("rm -f monday.backup", "multipaxos set before-loss yes", *BACK_UP)
+    you.destroy("ABC")
+    you.boot("ABC")
+    you.type(*INSTALL, code=1, says="neither a state nor a backup")
+    you.type(f"{INSTALL[0]} A B C", says="No server was started")
+    you.cut("C")
+    you.boot("C")
+    for name in "ABC":
+        ask = f"ssh {you.hosts[name].address} systemctl is-active multipaxos@{name}"
+        you.type(ask, code=3, says="inactive")
+    you.type(*RESTORE)
+    you.await_serving("ABC")
+    you.type("multipaxos get before-loss", says="yes")
     you.await_writes()
     you.excuse(since)
     _use_proxy(you)

@@ -56,11 +56,12 @@ def install(
     Bring each SERVER's or proxy's host up to date with the set-up DIR, over ssh. Default: all.
 
     It refuses a DIR that is older than the hosts' files, and a release that cannot read the state.
-    Unless servers are named, it also refuses to replace the set-up's cluster with an empty one.
+    If all hosts have lost the cluster's data, it installs only named servers, and starts none.
     Users, keys and certificates come first. Servers whose program or configuration changes then
     restart, one at a time. Proxies come last. A set-up for Kubernetes goes to kubectl instead.
 
-    Exit code 0: all are up to date, serve, and have stayed up; a new server may wait to be added.
+    Exit code 0: all are up to date, serve, and have stayed up; a new server may wait to be added,
+    or for a backup.
     Exit code 1: some are not; fix the cause, and repeat it.
     """
     if folder.is_dir():
@@ -88,7 +89,7 @@ def install(
     work = Installation(hosts, wait_seconds, force)
     if not force:
         work.refuse_old_folder([*checks.listed_members(set_up, found), *servers, *proxies])
-    work.update_all(servers, proxies, found, guards_data=not (uids or force))
+    work.update_all(servers, proxies, found, are_named=bool(uids))
     if left := [name for name in (*servers, *proxies) if work.codes[name]]:
         raise FailedError(f"Not up to date: {names(left)}. Fix the cause above, and repeat this.")
 
@@ -112,13 +113,19 @@ class Installation:
         self.codes = {name: code for name, code in codes.items() if code == EXIT_OF_SSH}
 
     def update_all(
-        self, servers: Sequence[str], proxies: Sequence[str], before: Found, *, guards_data: bool
+        self, servers: Sequence[str], proxies: Sequence[str], before: Found, *, are_named: bool
     ) -> None:
-        """Update *servers*, then *proxies*. With *guards_data*, refuse an empty cluster."""
-        set_up = self.hosts.set_up
+        """Update *servers*, then *proxies*. Only force may begin again with an empty cluster."""
+        set_up, guards_data = self.hosts.set_up, not (are_named or self.force)
         if guards_data:
             origin.refuse_empty_cluster(set_up, before)
-            origin.refuse_empty_hosts(self.hosts, before)
+        if servers and not self.force and (why := origin.why_not_to_start(self.hosts, before)):
+            if proxies or not are_named:
+                raise FailedError(UNCHANGED + why)
+            for uid in servers:  # A restore needs the program on their hosts.
+                self._update(uid, "--no-start")
+            click.echo(f"No server was started: {why}", err=True)
+            return
         origin.note_cluster(set_up, before, may_begin_again=False)
         set_up.save()
         self.update_servers(servers, before)

@@ -9,26 +9,29 @@ That is what follows a failed restore, so the set-up remembers its origin.
 from multipaxos.chain.succession import origin_of
 from multipaxos.cli.alarms import names
 from multipaxos.cli.deployment.folder import SetUp
-from multipaxos.cli.deployment.hosts import EXIT_LOST_DATA, EXIT_NEVER_HAD_DATA, UNCHANGED, Hosts
+from multipaxos.cli.deployment.hosts import EXIT_LOST_DATA, EXIT_NEVER_HAD_DATA, Hosts
 from multipaxos.cli.entry import FailedError
 from multipaxos.cli.statuses import Found, answered
 
 WAY_OUT = "Restore a backup, and repeat this. To begin again without data, use --force."
 
 
-def refuse_empty_hosts(hosts: Hosts, found: Found) -> None:
-    """Refuse to start the servers if the set-up has had a cluster, and no host has its data."""
+def why_not_to_start(hosts: Hosts, found: Found) -> str:
+    """Return a reason if the set-up has had a cluster, and no host has its data."""
     if any(status.get("chain") for status in answered(found).values()):
-        return
+        return ""
     codes = {uid: hosts.update(uid, "--check", "--has-data") for uid in hosts.set_up.config.servers}
     empty = [uid for uid, code in codes.items() if code in (EXIT_NEVER_HAD_DATA, EXIT_LOST_DATA)]
     # The folder of release 0.9.0 has no origin, but its hosts know that they have run a server.
     had_cluster = hosts.set_up.origin or EXIT_LOST_DATA in codes.values()
-    if had_cluster and empty and 0 not in codes.values():
-        raise FailedError(
-            f"{UNCHANGED}this set-up has had a cluster, but there is neither a state nor a backup "
-            f"on {names(empty)}, so the servers could form an empty one. {WAY_OUT}"
-        )
+    if not had_cluster or 0 in codes.values():
+        return ""
+    if not empty:
+        return "no host has said whether it has data. Fix the cause above, and repeat this."
+    return (
+        "this set-up has had a cluster, but there is neither a state nor a backup on "
+        f"{names(empty)}, so the servers could form an empty one. {WAY_OUT}"
+    )
 
 
 def refuse_empty_cluster(set_up: SetUp, found: Found) -> None:

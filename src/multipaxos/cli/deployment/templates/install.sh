@@ -7,6 +7,7 @@
 #   --has-data      with --check: exit with code 6 unless the server has data or a backup, and 7 if it has lost its state
 #   --origin=NAME   the cluster whose data the folder's servers have, or "unknown" or "several"
 #   --keep-running  exit with code 3 rather than restart a server or proxy that runs
+#   --no-start      do not start the server, because it has yet to get a backup
 #   --may-go-back   install an earlier release, which is known to be able to read the state
 #   --force         do that, and install although the host has another CA, newer files or another cluster
 set -eu
@@ -374,6 +375,14 @@ start_server() {
     done
 }
 
+# A script that deletes the server's files before a restore, as a drill does, must find a file to delete.
+await_backup() {
+    systemctl daemon-reload
+    prepare_state_dir
+    lock=$(state_dir_in cluster.toml)/$server.lock
+    [ -e "$lock" ] || { install -m 600 /dev/null "$lock"; chown multipaxos: "$lock"; }
+}
+
 # The operator's machine cannot ask a proxy, so it is watched here.
 watch_proxy() {
     run=$(shown InvocationID) seconds=0 steady=0
@@ -425,7 +434,11 @@ fi
 ! has_halted || fail "the server has halted. Fix the cause in its log, and run: systemctl start $service"
 [ -e /usr/local/bin/multipaxos ] || ln -sf $venv/bin/multipaxos /usr/local/bin/multipaxos
 delete_old_secrets
-case $(shown SubState) in running | start) started= ;; *) started=yes; start_server ;; esac
+if [ $role = server ] && is_given --no-start; then
+    await_backup
+else
+    case $(shown SubState) in running | start) started= ;; *) started=yes; start_server ;; esac
+fi
 rm -rf $beside $venv.old
 [ $role = server ] || watch_proxy
 [ -n "$changed" ] || say "is up to date"
