@@ -1,5 +1,5 @@
 """
-What ``multipaxos valkey`` costs: ``python benchmarks/valkey_costs.py million``, or ``size``.
+What ``multipaxos valkey`` costs: ``python benchmarks/valkey_costs.py --help``.
 
 Its keeper, its Valkey and three servers share the machine. ``queues.py`` has its rates.
 """
@@ -113,6 +113,32 @@ def size(*, rewrites: bool) -> None:
     ]
     table = report.table(("random values of 4 KiB, with the default quota", ""), rows)
     report.publish("valkey-size", [table, machine()], rewrites=rewrites)
+
+
+@main.command()
+@click.option("--count", default=3000, type=click.IntRange(min=2))
+@click.option("--rounds", default=5, type=click.IntRange(min=1))
+@report.table_option
+def users(count: int, rounds: int, *, rewrites: bool) -> None:
+    """Compare a failover to one of three standbys, with one user and with many."""
+    times = [(failover_with(1), failover_with(count)) for _ in range(rounds)]
+    one, many = map(median, zip(*times, strict=True))
+    rows = [("1", f"{one:.2f} s"), (f"{count:,}", f"{many:.2f} s ({many / one:.2f})")]
+    table = report.table(("users", f"failover with three standbys, median of {rounds}"), rows)
+    report.publish("valkey-users", [table, machine()], rewrites=rewrites)
+
+
+def failover_with(count: int) -> float:
+    """Return the seconds from killing the primary until one of *count* users has run HDEL."""
+    with cluster() as servers, scratch_directory() as directory:
+        path = directory / "valkey.conf"
+        path.touch(0o600)
+        path.write_text("".join(f"user u{n} on >p{n} ~u{n}:* +@all\n" for n in range(count)))
+        *_, url = (servers.behind_valkey(name, "--valkey-config", str(path)) for name in "PQRS")
+        client: Any = redis.Redis.from_url(url, username="u0", password="p0", socket_timeout=None)  # noqa: S106
+        client.hset("u0:cart", mapping={"a": 1, "b": 2})
+        servers.kill("P")
+        return timed(wait_for, "a write", lambda: succeeds(client.hdel, "u0:cart", "a", "b"))
 
 
 def writes_during_a_snapshot(

@@ -81,6 +81,51 @@ def test_limited_users_keep_their_commands(start: Start, tmp_path: Path) -> None
         a.execute_command(*f"SORT own {TIES} STORE d".split())
 
 
+def test_a_user_of_one_database_keeps_the_hash_commands(start, tmp_path):
+    """They are protected if that user may run scripts, and the keeper follows a change of that."""
+    keeper = start(*config(tmp_path, "user a on >p ~* +@all -@scripting"))
+    admin = keeper.client()
+    try:
+        admin.execute_command("ACL", "SETUSER", "a", "db=1")
+    except redis.ResponseError:
+        pytest.skip("it needs Valkey 9.1, which has rights for databases")
+    client = plain(keeper, username="a", password="p", db=1)
+
+    def uses_script():
+        client.hset("h", mapping={"x": 1, "y": 2})
+        assert client.pipeline().hdel("h", "x", "y").execute() == [2]
+        return "cmdstat_eval" in admin.info("commandstats")
+
+    assert "cmdstat_acl|dryrun" not in admin.info("commandstats")
+    assert not uses_script()
+    admin.execute_command("ACL", "SETUSER", "a", "+eval")
+    keeper.wait(uses_script)
+
+
+@pytest.mark.parametrize(
+    "logins, is_limited",
+    [
+        ("AUTH a wrong", False),
+        ("HELLO 4 AUTH a p", False),
+        ("AUTH a wrong; AUTH a p", True),
+        ("AUTH a p; PING; AUTH b wrong; HELLO 2 AUTH b wrong; AUTH any", True),
+        ("AUTH a p; RESET", False),
+        ("CLIENT REPLY OFF; AUTH a p; AUTH b p; CLIENT REPLY ON", False),
+    ],
+)
+def test_only_an_accepted_login_is_followed(start, tmp_path, logins, is_limited):
+    """The client sends all its commands at once."""
+    keeper = start(*config(tmp_path, "user a on >p ~* +@all -eval\nuser b on >p ~* +@all"))
+    sent = f"{logins}; SADD s x y; SORT s {TIES} STORE d; QUIT; ".replace("; ", "\r\n")
+
+    with socket.create_connection(("127.0.0.1", keeper.port)) as connection:
+        connection.sendall(sent.encode())
+        with connection.makefile("rb") as replies:
+            *_, reply, _ = replies
+
+    assert (b"Sort by numbers" if is_limited else b":2") in reply
+
+
 def assert_transaction_is_refused(client: redis.Redis, line: str) -> None:
     """Check that *line* is refused when it is queued, so that the deletion after it never runs."""
     with pytest.raises(redis.ResponseError):

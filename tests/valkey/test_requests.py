@@ -100,9 +100,15 @@ EVERYTHING = dict.fromkeys(SCRIPTS, True)
 
 def filtered(sent: bytes, **rights: dict[bytes, bool]) -> bytes:
     """Return what Valkey gets of the bytes *sent*, one by one, if its users have these *rights*."""
-    requests = RequestFilter()
-    requests.rights = {user.encode(): each for user, each in rights.items()}
-    return b"".join(requests.filter(bytes([byte])) for byte in sent)
+    requests, passed = RequestFilter(), b""
+    for byte in sent:
+        passed += requests.filter(bytes([byte]))
+        if name := requests.waiting:
+            requests.login.receive(b"+OK\r\n")
+            user = requests.login.user
+            requests.rights[user, name] = rights[user.decode()].get(name)
+            passed += requests.filter(b"")
+    return passed
 
 
 @pytest.mark.parametrize(
@@ -147,3 +153,15 @@ def test_user_without_scripts_loses_only_the_sort_with_ties(login: str) -> None:
     assert filtered(others, **rights) == others
     assert b"Sort by numbers, or allow this user EVAL" in filtered(begun + ties, **rights)
     assert b"EVAL" in filtered(begun + request("RESET") + ties, **rights)
+
+
+def test_only_a_command_that_needs_a_script_waits_for_its_user_s_right():
+    """The commands behind it keep their order."""
+    requests, harmless = RequestFilter(), b"AUTH ann pw\r\nHDEL h a\r\nSORT s BY w* STORE d\r\n"
+    rest = request("HDEL", "h", "a", "b") + request("GET", "k")
+
+    assert requests.filter(harmless + rest) == harmless
+    requests.rights = {(b"ann", b"HDEL"): True, (b"default", b"HDEL"): False}
+    assert requests.filter(b"") == b""
+    requests.login.receive(b"-WRONGPASS invalid username-password pair\r\n")
+    assert requests.filter(b"") == rest

@@ -205,9 +205,6 @@ class ModelValkey:
     async def ping_outside_replicas(self) -> None:
         pass
 
-    async def read_rights(self) -> None:
-        pass
-
     async def is_protected(self) -> bool:
         return not self.is_open_to_all
 

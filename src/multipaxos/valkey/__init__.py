@@ -15,7 +15,7 @@ Reading order:
 4. Valkey: ``config_file``, ``settings`` and ``access`` configure it, ``child`` runs it, ``control``
    calls it, and ``replication`` speaks its protocol.
 5. Clients: ``port`` connects them to the primary, ``requests`` refuses a few commands, and
-   ``results`` makes a few others safe to replay.
+   ``results`` makes a few others safe to replay, if the client's ``login`` has the rights.
 6. The program: ``keeper`` changes between the roles, and ``process`` has the signals and the log.
 7. Without a keeper: ``transfer`` imports, exports and repairs, with the help of ``replay``.
 

@@ -6,6 +6,7 @@ import secrets
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -37,7 +38,7 @@ class Control(asyncio.Protocol):
         self._replies: Any = hiredis.Reader(encoding="utf-8", errors="replace")
         self._waiting: deque[asyncio.Future[Any]] = deque()
 
-    def ask(self, *words: str | int) -> asyncio.Future[Any]:
+    def ask(self, *words: str | bytes | int) -> asyncio.Future[Any]:
         """Send a command. The result is its reply, or None if the connection ends first."""
         self._waiting.append(asyncio.get_running_loop().create_future())
         self.transport.write(pack(*words))
@@ -73,9 +74,10 @@ class Valkey:
         self.socket, self.check = socket, check
         self.silent_seconds = 0
         """For how long it has not answered. Whoever watches its process counts this up."""
-        self.rights: dict[bytes, Rights] = {}
-        """What each user may do with the commands in ``results``, as of :meth:`read_rights`."""
-        self._rights_of_rules: dict[str, Rights] = {}
+        self.rights: Rights = {}
+        """The answers of :meth:`read_right`. Clients may change users, so clear this often."""
+        self._verdicts: dict[tuple[bytes, bytes], tuple[list[str], bool | None]] = {}
+        """The last answer for each user and command, after the rules that the user had then."""
         self._info_command = info_command
         self._not_replayed = {"info"}
         self.password = secrets.token_hex(16)
@@ -207,31 +209,33 @@ class Valkey:
         mode = await self.settings("protected-mode")
         return "nopass" in flags and mode["protected-mode"] == "yes"
 
-    async def read_rights(self) -> None:
-        """Bring :attr:`rights` up to date. Valkey is asked only about users that have changed."""
-        known, lines = self._rights_of_rules, await self._call("ACL", "LIST")
-        self._rights_of_rules = {
-            line: known[line] if line in known else await self._rights_in(line) for line in lines
-        }
-        self.rights = {
-            line.split(" ")[1].encode(): rights for line, rights in self._rights_of_rules.items()
-        }
+    async def read_right(self, user: bytes, name: bytes) -> None:
+        """Note in :attr:`rights` whether *user* may run the script of the command *name*."""
+        words = await self._call("ACL", "GETUSER", user) or []
+        fields = dict(zip(words[::2], words[1::2], strict=True))
+        rules = " ".join(fields.get(kind, "") for kind in ("commands", "keys", "databases")).split()
+        rules += [f"({selector})" for selector in fields.get("selectors", ())]
+        verdict = self._verdicts.get((user, name))
+        if verdict is None or verdict[0] != rules:
+            verdict = rules, await self._may_use_script(user, name, rules)
+        self._verdicts[user, name], self.rights[user, name] = verdict, verdict[1]
 
-    async def _rights_in(self, line: str) -> Rights:
-        async def may_run(user: str, *words: str) -> bool:
-            with suppress(ValkeyError):  # It has no such command.
-                return "to run" not in await self._call("ACL", "DRYRUN", user, *words)
+    async def _may_use_script(self, user: bytes, name: bytes, rules: list[str]) -> bool | None:
+        # In a database that the user may not use, Valkey would object only to the database.
+        databases = (rule[3:].split(",")[0] for rule in rules if rule.startswith("db="))
+        ask = partial(self._call, "ACL", "DRYRUN", database=next(databases, "0"))
+
+        async def may_run(*words: str | bytes) -> bool:
+            with suppress(ValkeyError):  # It has no such command, or no such user.
+                return "to run" not in await ask(*words)
             return False
 
-        _, user, *rules = line.split(" ")
-        do_fields_expire = await may_run(USER, FIELDS_EXPIRE, *"00000")
-        rights = {}
-        for name, remedy in REMEDIES.items():
-            if (name == SORT or do_fields_expire) and await may_run(user, name.decode(), *"000000"):
-                rights[name] = allows_script(rules, name) and all(
-                    [await may_run(user, *sample.split()) for sample in remedy.needs]
-                )
-        return rights
+        is_needed = name == SORT or await may_run(USER, FIELDS_EXPIRE, *"00000")
+        if not (is_needed and await may_run(user, name, *"000000")):
+            return None
+        return allows_script(rules, name) and all(
+            [await may_run(user, *sample.split()) for sample in REMEDIES[name].needs]
+        )
 
     async def changed_notifications(self) -> str | None:
         """Return which keyspace events it publishes, if a client has changed that."""
@@ -240,19 +244,21 @@ class Valkey:
 
     # -- connections -------------------------------------------------------------------------------
 
-    async def _call(self, *words: str | int) -> Any:
+    async def _call(self, name: str, *words: str | bytes | int, database: str = "") -> Any:
         """Return the reply to a command that may be repeated. Raises ValkeyError."""
         while True:
             control = self._control
             if control is None or control.transport.is_closing():
                 control = await self._connected()
-            if (reply := await control.ask(*words)) is None:
+            if database:
+                control.ask("SELECT", database)
+            if (reply := await control.ask(name, *words)) is None:
                 continue
             self.silent_seconds = 0
             if not isinstance(reply, hiredis.ReplyError):
                 return reply
             if not str(reply).startswith(("BUSY", "LOADING")):
-                raise ValkeyError(f"Valkey has answered {words[0]} with: {reply}")
+                raise ValkeyError(f"Valkey has answered {name} with: {reply}")
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _connected(self) -> Control:

@@ -145,7 +145,6 @@ class Keeper:
         term.uses_lease = self._uses_lease
         room = Room(term, valkey, self._log)
         await room.prepare()
-        await valkey.read_rights()
         stream = await valkey.promote(term.head.offset, term.head.notifications)
         gate = Gate(term, valkey, stream, room)
         self._snapshots = Snapshots(term, valkey, room, self._log, self.counts)

@@ -20,7 +20,9 @@ from typing import Any, NoReturn
 from typing_extensions import override
 
 from multipaxos.trace import printable
-from multipaxos.valkey.errors import HOW_TO_MAKE_ROOM
+from multipaxos.valkey.control import Valkey
+from multipaxos.valkey.errors import HOW_TO_MAKE_ROOM, ValkeyError
+from multipaxos.valkey.login import LOGINS
 from multipaxos.valkey.primary import QUIET_SECONDS, Gate
 from multipaxos.valkey.records import Head, Primary
 from multipaxos.valkey.replication import connect_to
@@ -32,6 +34,8 @@ HELD_BYTES_MAX = 2**20
 FLUSH_SECONDS = 2.0
 DIAL_SECONDS = 1.0
 REDIAL_SECONDS = 0.05
+LOGIN_SECONDS = 1.0
+"""How long a command waits for the reply to a login. After CLIENT REPLY OFF, there is none."""
 BUSY = re.compile(
     rb"(-(BUSY \w+ is busy running a script|UNKILLABLE Sorry the script already)[\w .]*\r\n)+"
 )
@@ -105,6 +109,8 @@ class Client(End):
         self._early = b""
         """What it has sent before the other end was connected."""
         self._joining: asyncio.Task[None] | None = None
+        self._asking: asyncio.Task[None] | None = None
+        self.login_is_answered = asyncio.Event()
 
     @property
     def is_local(self) -> bool:
@@ -165,6 +171,29 @@ class Client(End):
             if self.gate.is_congested:
                 self.pause("congested")
                 self.gate.when_clear(partial(self.resume, "congested"))
+            if self.requests.waiting and self._asking is None:
+                self.pause("asking")
+                self._asking = asyncio.create_task(self._ask(self.gate.valkey))
+
+    async def _ask(self, valkey: Valkey) -> None:
+        """Find out what the waiting requests need to know, and pass them on."""
+        login = self.requests.login
+        while name := self.requests.waiting:
+            if login.tried is not None:
+                self.login_is_answered.clear()
+                try:
+                    await asyncio.wait_for(self.login_is_answered.wait(), LOGIN_SECONDS)
+                except TimeoutError:
+                    login.receive(b"")
+            if name not in LOGINS:
+                try:
+                    await valkey.read_right(login.user, name)
+                except ValkeyError:
+                    self.close()
+                    return
+            self.data_received(b"")
+        self._asking = None
+        self.resume("asking")
 
     @override
     def eof_received(self) -> bool:
@@ -180,8 +209,8 @@ class Client(End):
     @override
     def connection_lost(self, exc: Exception | None) -> None:
         self.port.clients.discard(self)
-        if self._joining is not None:
-            self._joining.cancel()
+        for task in filter(None, (self._joining, self._asking)):
+            task.cancel()
         if self.other is not None:
             self.other.transport.close()
 
@@ -236,6 +265,9 @@ class ToValkey(End):
     @override
     def data_received(self, data: bytes) -> None:
         requests = self._client.requests
+        if requests.login.tried is not None:
+            requests.login.receive(data)
+            self._client.login_is_answered.set()
         # Another client can have its invalidations sent to this connection.
         if requests.has_only_greeted and b"invalidate" in data:
             requests.has_only_greeted = False

@@ -182,7 +182,7 @@ class Gate:
         while True:
             await asyncio.sleep(BEAT_SECONDS)
             await self.valkey.ping_outside_replicas()
-            await self.valkey.read_rights()
+            self.valkey.rights.clear()
             is_protected = await self.valkey.is_protected()
             notifications = await self.valkey.changed_notifications()
             await self.term.share(is_protected=is_protected, notifications=notifications)

@@ -11,11 +11,13 @@ role or drop the replication link, the term ends and nothing is lost.
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NoReturn
 
 from multipaxos.valkey import results
 from multipaxos.valkey.control import SILENCE_SECONDS_MAX
+from multipaxos.valkey.login import LOGINS, Login
 from multipaxos.valkey.room import NO_EVICTION
 from multipaxos.valkey.settings import FIXED, REASONS, SOCKET, USER
 
@@ -44,9 +46,7 @@ GREETINGS = {
 """What a client sends to connect and to stop a script. The replies show no data."""
 
 _WITH_SUBCOMMANDS = {b"ACL", b"CLIENT", b"CONFIG", b"FUNCTION", b"SCRIPT"}
-_LOGINS = {b"AUTH", b"HELLO", b"RESET"}
-_JUDGED = _WITH_SUBCOMMANDS | _LOGINS | {b"REPLCONF", results.SORT} | {name for name, *_ in REFUSED}
-_DEFAULT_USER = b"default"
+_JUDGED = _WITH_SUBCOMMANDS | LOGINS | {b"REPLCONF", results.SORT} | {name for name, *_ in REFUSED}
 _SCRIPTS = (b"EVAL", b"EVALSHA", b"FCALL")
 _OF_REPLICAS = (b"listening-port", b"rdb-only")
 """With one of these options of REPLCONF, a client begins to be a replica."""
@@ -56,7 +56,7 @@ _BULK = re.compile(rb"\$(\d{1,18})\r\n")
 
 
 class _IncompleteError(Exception):
-    """More bytes must arrive before these can be passed on."""
+    """More bytes, or an answer from Valkey, must arrive before these bytes can be passed on."""
 
 
 @dataclass
@@ -76,10 +76,10 @@ class RequestFilter:
         """The client's address."""
         self.is_full = self.stops_scripts = False
         """The state of the room when the last request was passed on."""
-        self.rights: Mapping[bytes, results.Rights] = {}
-        """What each user may do with the commands that need a script."""
-        self._user = _DEFAULT_USER
-        """The user as whom the client has last tried to log in. Valkey checks the real rights."""
+        self.login = Login()
+        self.rights: results.Rights = {}
+        self.waiting: bytes | None = None
+        """The name of a command that waits for the reply to a login, or for its user's right."""
         self._rest = b""
         """What has arrived, and cannot be judged yet."""
         self._words_left = 0
@@ -95,7 +95,7 @@ class RequestFilter:
         if self._is_broken:
             return b""
         text, self.is_full, self.stops_scripts = self._rest + received, is_full, stops_scripts
-        passed, start, at = [], 0, self._bytes_left
+        passed, start, at, self.waiting = [], 0, self._bytes_left, None
         try:
             while at < len(text):
                 if self._words_left:
@@ -138,10 +138,11 @@ class RequestFilter:
                 return end, _begun(count + 2, name, b"ip-address", self.host.encode())
         elif self.has_only_greeted:
             self._judge(words, is_whole=False)
+        needs_script = not refusal and name in results.REMEDIES and self._needs_script(words, count)
         self._words_left = count - 1
         if self.stops_scripts and name in _SCRIPTS:
             return end, _begun(count, name + b"_RO")
-        if not refusal and name in results.REMEDIES and self._needs_script(words, count):
+        if needs_script:
             return end, _begun(
                 count + 2, b"EVAL", results.SCRIPTS[name], results.REMEDIES[name].keys
             )
@@ -160,17 +161,24 @@ class RequestFilter:
             return end, begun + _INLINE_NAME.sub(b"", line, count=1)
         return end, b""
 
+    def _wait(self, name: bytes) -> NoReturn:
+        self.waiting = name
+        raise _IncompleteError
+
     def _may_use_script(self, name: bytes) -> bool | None:
         """Tell whether the user may run the script of *name*; None if not even the command."""
-        return self.rights.get(self._user, results.NEW_USER).get(name)
+        if self.login.tried is not None or (self.login.user, name) not in self.rights:
+            self._wait(name)
+        return self.rights[self.login.user, name]
 
     def _needs_script(self, words: Sequence[bytes], count: int) -> bool:
         """Tell whether a script is to run the command of *count* words that begins with *words*."""
         name = words[0].upper()
-        if not self._may_use_script(name) or count < results.REMEDIES[name].words_min:
+        if name not in results.REMEDIES or count < results.REMEDIES[name].words_min:
             return False
         is_known = name == results.SORT and len(words) == count
-        return not is_known or results.has_ties(words) or results.stores_fields(words)
+        is_unsafe = not is_known or results.has_ties(words) or results.stores_fields(words)
+        return is_unsafe and bool(self._may_use_script(name))
 
     def _judge(self, words: Sequence[bytes], *, is_whole: bool) -> bytes:
         """Return the name that refuses the command with these first *words*; empty to allow it."""
@@ -180,28 +188,18 @@ class RequestFilter:
         command = tuple(word.upper() for word in words[:length])
         self.has_only_greeted &= command in GREETINGS
         arguments = [word.decode(errors="replace").lower() for word in words[length:]]
-        if command[0] in _LOGINS:
-            self._user = _user_in(words) or self._user
+        if command[0] in LOGINS:
+            if self.login.tried is not None:
+                self._wait(command[0])
+            self.login.send(words)
         if command[0] == results.SORT:
-            is_unsafe = self._may_use_script(results.SORT) is False and results.has_ties(words)
+            is_unsafe = results.has_ties(words) and self._may_use_script(results.SORT) is False
             reason = results.NO_SORT * is_unsafe
         elif command != (b"CONFIG", b"SET"):
             reason = _why_refused(command, arguments)
         elif not (reason := _why_not_set(arguments, is_full=self.is_full)) and not is_whole:
             reason = "it is too long to be checked"
         return b"%b is refused: %b" % (b" ".join(command), reason.encode()) if reason else b""
-
-
-def _user_in(words: Sequence[bytes]) -> bytes | None:
-    """Return the user as whom the command with these *words* logs in, if it does."""
-    match [word.upper() for word in words]:
-        case [b"RESET"] | [b"AUTH", _]:
-            return _DEFAULT_USER
-        case [b"AUTH", _, _]:
-            return words[1]
-        case [b"HELLO", _, b"AUTH", _, _, *_] | [b"HELLO", _, b"SETNAME", _, b"AUTH", _, _]:
-            return words[3 if words[2].upper() == b"AUTH" else 5]
-    return None
 
 
 def _why_not_set(words: Sequence[str], *, is_full: bool) -> str:

@@ -16,7 +16,7 @@ In a transaction, the script must be refused as early as the command would be, w
 Otherwise the rest of the transaction would run without it.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple, TypeAlias
 
 SORT = b"SORT"
@@ -130,10 +130,8 @@ SCRIPTS = {
 }
 """Each command's whole script."""
 
-Rights: TypeAlias = Mapping[bytes, bool]
-"""For each of these commands that a user may run, whether the user may run its script too."""
-NEW_USER: Rights = {SORT: True}
-"""What is assumed until the keeper has seen a new user's rights."""
+Rights: TypeAlias = dict[tuple[bytes, bytes], bool | None]
+"""Whether a user may run a command's script. None if the command is forbidden, or needs none."""
 
 
 def allows_script(rules: Sequence[str], name: bytes) -> bool:
