@@ -97,11 +97,18 @@ class LeaderHooks(RequestQueue):
         return timer
 
     def _trust_lease(self, timer: Timer) -> None:
-        """Go over to the lease that *timer* measures."""
+        """Go over to the lease that *timer* has measured since before its request (OneReader)."""
         if self.lease is not None:
             self.cancel_timer(self.lease)
         self.lease, held_seconds = timer, self.settings.held_lease_seconds
         self.note(EventKind.LEASE_BEGAN, "is master", lease=timer, seconds=held_seconds)
+
+    def _end_lease(self) -> None:
+        """Stop answering reads alone. This is always safe, and is due before a lease runs out."""
+        if self.lease is not None:
+            self.note(EventKind.LEASE_ENDED, "is master no more", lease=self.lease)
+            self.cancel_timer(self.lease)
+            self.lease = None
 
     def lease_renewed(self) -> None:
         """Handle a renewal without a link, which this server has granted, or won as master."""

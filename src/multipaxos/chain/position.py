@@ -31,6 +31,7 @@ from multipaxos.chain.links import (
     NO_VOTES,
     DecidedLink,
     DurableState,
+    EarlyVote,
     Founders,
     Founding,
     Outcome,
@@ -58,11 +59,13 @@ class ChainPosition:
     One server's place in the chain, and the outbox of the event in progress.
 
     The fields that are marked as durable, and the acceptor in ``paxos``, are saved whenever they
-    change: see :class:`DurableState`.
+    change: see :class:`DurableState`. A strategy changes them only through this package's methods.
     """
 
     roles: type[PaxosInstance] = PaxosInstance
     """The class that runs one instance: single-decree Paxos, or a variant."""
+    _is_broken_on_purpose = False
+    """Whether a bug is switched on, whose harm the assertions in :attr:`durable` would prevent."""
     chain_id = ""
     """The chain's name; empty until link 0 is known."""
     peers: tuple[PeerID, ...] = ()
@@ -159,6 +162,13 @@ class ChainPosition:
             or self.early_votes != last.early_votes
             or (self.founding, self.founders) != (last.founding, last.founders)
         ):
+            if self.instance <= last.instance and not self._is_broken_on_purpose:
+                assert self.instance == last.instance, "AppliedOnce: the instance has gone back"
+                # Only a new incarnation gives up its votes.
+                assert (
+                    self.paxos.state.promised_id >= last.acceptor.promised_id
+                    or self.birth != last.birth
+                ), "PromiseKept: the promise has fallen"
             self._durable = DurableState(
                 self.birth,
                 self.founders,
@@ -207,6 +217,8 @@ class ChainPosition:
         """Draw a unique name: 64 random bits."""
         return f"{self.rng.getrandbits(64):016x}"
 
+    # -- changing the durable state ----------------------------------------------------------------
+
     def forget_votes(self) -> None:
         """
         Become a new incarnation of this server, which has cast no votes.
@@ -218,6 +230,43 @@ class ChainPosition:
         self.founders = ()
         self.early_votes = ()
         self._take_place()
+        self.paxos = self._new_paxos(NO_VOTES)
+
+    def _begin_incarnation(self, *, votes_from: int) -> None:
+        """
+        Become a new incarnation, which may vote from link *votes_from* on, once a chain lists it.
+
+        No chain lists it yet, so nobody relies on it for the old votes (VotesNotForgotten).
+        """
+        self.birth, self.votes_from, self.early_votes = self.draw_name(), votes_from, ()
+
+    def _begin_voting(self) -> None:
+        """
+        Vote from the link in progress on. An earlier link must have listed this incarnation.
+
+        The previous incarnation ended before that link was proposed, so it voted on no later link.
+        """
+        self.votes_from = self.instance
+
+    def _add_early_vote(self, vote: EarlyVote) -> None:
+        """Keep *vote*, on a later link, until that link begins. No early vote is ever replaced."""
+        self.early_votes += (vote,)
+
+    def _carry_over(self, votes: AcceptorState) -> None:
+        """
+        Begin a recovered chain with the *votes* on the old chain's last link.
+
+        This server must be the only voter, and must not have voted in the new chain (PromiseKept).
+        """
+        self.paxos = self._new_paxos(votes)
+
+    def _enter_next_instance(self, snapshot: Snapshot) -> None:
+        """
+        Leave a decided link that has led to *snapshot*, without calling any hook.
+
+        The link must not have changed the charter, and this server must have no early votes.
+        """
+        self.instance, self.snapshot = self.instance + 1, snapshot
         self.paxos = self._new_paxos(NO_VOTES)
 
     def _take_place(self) -> None:

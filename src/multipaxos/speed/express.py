@@ -22,7 +22,6 @@ from multipaxos.chain.evaluation import needs_evaluation
 from multipaxos.chain.events import Event, EventKind
 from multipaxos.chain.ledger import outcome_so_far
 from multipaxos.chain.links import (
-    NO_VOTES,
     Link,
     Update,
     Updates,
@@ -476,8 +475,7 @@ class Express(
         self._report_link(link, effect)
         self.keep_link(self.unsaved_links[-1])
         self.decided_by = number
-        self.instance, self.snapshot = self.instance + 1, effect.snapshot
-        self.paxos = self._new_paxos(NO_VOTES)
+        self._enter_next_instance(effect.snapshot)
         self.follow_accepted_updates(are_own=self.driving)
         self.digests.append(self.snapshot.digest)
 

@@ -337,7 +337,7 @@ class Pipelining(SpeedHooks):
 
     def _vote_early(self, vote: EarlyVote) -> None:
         if vote not in self.early_votes:
-            self.early_votes += (vote,)
+            self._add_early_vote(vote)
             self.note(
                 EventKind.ACCEPTED_EARLY,
                 "accepted {proposal_id} early, for link {instance}",

@@ -6,7 +6,6 @@ from typing_extensions import override
 
 from composable_paxos import Accept, ProposalID
 from multipaxos.chain.effects import Timer
-from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import Link, NewMaster, updates_in
 from multipaxos.chain.replicated_value import MASTERS_NUMBER, BaseReplicatedValue
 from multipaxos.chain.strategy import Strategy
@@ -216,9 +215,3 @@ class MasterLease(BaseReplicatedValue):
             self.cancel_timer(self._bid_timer)
         self._bid_timer = None
         self.bid = None
-
-    def _end_lease(self) -> None:
-        if self.lease is not None:
-            self.note(EventKind.LEASE_ENDED, "is master no more", lease=self.lease)
-            self.cancel_timer(self.lease)
-            self.lease = None

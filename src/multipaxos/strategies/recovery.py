@@ -39,11 +39,11 @@ class Recovering(BaseReplicatedValue):
         super().go_on_alone()
         assert self.founding is not None, "recovery needs a chain"
         before, others, votes = self.snapshot.charter, self.peers, self.paxos.state
-        rescued, self.early_votes = self._updates_ahead(), ()
+        rescued = self._updates_ahead()
         rules = self.first_rules() if before is None else before.rules
         rules = replace(rules, promise_size=0, accept_size=0)
-        self.birth = self.draw_name()
-        self.votes_from = first = first_link_after(self.instance, self.wall_microseconds)
+        first = first_link_after(self.instance, self.wall_microseconds)
+        self._begin_incarnation(votes_from=first)
         known = None if before is None else before.member(self.uid)
         member = replace(known or Member(uid=self.uid), birth=self.birth, replaces="")
         founding = Founding(
@@ -59,7 +59,7 @@ class Recovering(BaseReplicatedValue):
         self.install(first, founding, replace(self.snapshot, charter=charter, master=None))
         self.is_replaying = False
         if isinstance(votes.accepted_value, Updates):
-            self.paxos = self._new_paxos(votes)
+            self._carry_over(votes)
             self.paxos.propose_value(Nothing())
         self._rescued = rescued
         for uid in others:

@@ -88,7 +88,7 @@ class Rejoining(BaseReplicatedValue):
     def charter_changed(self) -> None:
         super().charter_changed()
         if self.is_member and (not self.was_member or self.votes_from > self.instance):
-            self.votes_from = self.instance
+            self._begin_voting()
             text = "is a member, and votes from link {votes_from} on"
             self.note(EventKind.REJOINED, text, votes_from=self.votes_from)
         self._find_place()
@@ -349,7 +349,7 @@ class Rejoining(BaseReplicatedValue):
             if self.is_untouched:
                 # Link 0 needs every founder's vote. If ours is not on disk, the disk is out of
                 # date, and this is another life.
-                self.birth = self.draw_name()
+                self._begin_incarnation(votes_from=0)
         super().receive_catch_up(envelope, message)
 
     def _has_heard_of(self, founding: Founding) -> bool:

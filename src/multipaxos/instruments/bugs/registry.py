@@ -56,7 +56,7 @@ def compose_with(strategies: Sequence[str], bug: str | None) -> type[BaseReplica
         return compose(strategies)
     found = find_bug(bug)
     right = compose((*strategies, *found.needs))
-    changed: dict[str, object] = {}
+    changed: dict[str, object] = {"_is_broken_on_purpose": True}
     if found.roles is not None:
         changed["roles"] = found.roles
     if found.quorums is not None:

@@ -46,7 +46,7 @@ RULES = (
         "for a little longer.",
         invariant=ONE_READER,
         paper="Paxos Made Live, 5.2",
-        function=f"{_MASTER}._end_lease",
+        function="multipaxos.chain.leader_hooks:LeaderHooks._end_lease",
         mark="self.lease = None",
     ),
     Rule(

@@ -54,7 +54,7 @@ RULES = (
         invariant=PROMISE_KEPT,
         paper="Paxos Made Live, 5.1",
         function=f"{_REJOIN}.charter_changed",
-        mark="self.votes_from = self.instance",
+        mark="self._begin_voting()",
     ),
     Rule(
         id="forgot",
