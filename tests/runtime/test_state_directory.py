@@ -16,8 +16,9 @@ from multipaxos.chain.effects import Save
 from multipaxos.chain.links import RequestID, Update, Updates
 from multipaxos.machines.charter import Charter, Member, Rules, first_quota_command
 from multipaxos.runtime.ports import StorageError
-from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage, file_system
+from multipaxos.runtime.storage import JsonStorage, LogStorage, SqliteStorage
 from multipaxos.runtime.storage.base import FileStorage
+from multipaxos.system.files import sync_file
 
 NEWEST = decided(6)
 
@@ -289,12 +290,12 @@ def test_a_file_system_without_full_sync_gets_an_ordinary_one(
     def fail(*_: int) -> None:
         raise OSError(number, os.strerror(number))
 
-    monkeypatch.setattr(file_system, "_FULL_SYNC", 51)
+    monkeypatch.setattr("multipaxos.system.files.FULL_SYNC", 51)
     monkeypatch.setattr(fcntl, "fcntl", fail)
     monkeypatch.setattr(os, "fsync", synced.append)
 
     with pytest.raises(OSError, match="Input/output") if number == errno.EIO else nullcontext():
-        file_system.sync_file(7)
+        sync_file(7)
 
     assert synced == ([] if number == errno.EIO else [7])
 

@@ -1,9 +1,8 @@
-"""Writes a file atomically: it appears complete and durable, or not at all."""
+"""How commands write their files, and what they say if they cannot."""
 
 import os
 import stat
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import BinaryIO
 import click
 
 from multipaxos.cli.entry import BadInputError, FailedError, writing
-from multipaxos.runtime.storage.file_system import REAL_FILES, sync_file
+from multipaxos.system.files import atomic_file
 
 
 @contextmanager
@@ -27,18 +26,12 @@ def whole_file(
     """
     _refuse(path, may_replace=may_replace)
     with writing(path, failure):
-        descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-        os.close(descriptor)
-        unfinished = Path(name)
         try:
-            with unfinished.open("wb") as file:
+            with atomic_file(path, replaces=may_replace) as file:
                 yield file
-                file.flush()
-                sync_file(file.fileno())
-            _give_name(unfinished, path, may_replace=may_replace)
-        finally:
-            unfinished.unlink(missing_ok=True)
-        REAL_FILES.sync_directory(path.parent)
+        except FileExistsError:
+            _refuse(path, may_replace=False)
+            raise
 
 
 def write_secret(path: Path, text: str, *, replaces: bool) -> None:
@@ -56,21 +49,6 @@ def _refuse(path: Path, *, may_replace: bool) -> None:
         raise BadInputError(f"{path} is not a regular file, so it is not replaced.")
     if path.exists() and not may_replace:
         raise BadInputError(f"{path} exists: name another file, or replace it with --force.")
-
-
-def _give_name(unfinished: Path, path: Path, *, may_replace: bool) -> None:
-    if not may_replace:
-        try:
-            # Unlike a rename, a hard link never replaces a file that was created meanwhile.
-            path.hardlink_to(unfinished)
-        except FileExistsError:
-            _refuse(path, may_replace=False)
-        except OSError:
-            pass  # Some file systems have no hard links.
-        else:
-            return
-        _refuse(path, may_replace=False)
-    unfinished.replace(path)
 
 
 @contextmanager

@@ -21,6 +21,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from multipaxos.chain.succession import Successor
 from multipaxos.configuration.address import Address
+from multipaxos.system.files import atomic_file, make_directory
 
 T = TypeVar("T")
 
@@ -207,10 +208,6 @@ def _own_path(subject: str) -> Path | None:
 
 
 def _write(path: Path, text: str) -> None:
-    path.parent.mkdir(parents=True, exist_ok=True)
-    unfinished = path.with_suffix(f".{os.urandom(4).hex()}")
-    with unfinished.open("w", encoding="utf-8") as file:
-        file.write(text)
-        file.flush()
-        os.fsync(file.fileno())
-    unfinished.replace(path)
+    make_directory(path.parent)
+    with atomic_file(path, mode=0o666) as file:
+        file.write(text.encode())

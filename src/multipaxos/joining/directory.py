@@ -14,6 +14,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from multipaxos.system.files import atomic_file
+
 SERVER = 0
 """The byte that the server locks. Only the holder of this lock may write the server's files."""
 RELAY = 1
@@ -138,19 +140,7 @@ def read_line(path: Path) -> str:
         return ""
 
 
-def write_file(
-    path: Path, content: bytes, *, replaces: bool = True, is_durable: bool = True
-) -> None:
-    """Write a private file atomically. Unless it *replaces* a file, the first writer wins."""
-    unfinished = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
-    try:
-        unfinished.touch(0o600, exist_ok=False)
-        with unfinished.open("wb") as file:
-            file.write(content)
-            if is_durable:
-                file.flush()
-                os.fsync(file.fileno())
-        with suppress(FileExistsError):
-            (os.replace if replaces else os.link)(unfinished, path)
-    finally:
-        unfinished.unlink(missing_ok=True)
+def write_file(path: Path, content: bytes, *, is_durable: bool = True) -> None:
+    """Replace the private file *path*."""
+    with atomic_file(path, is_durable=is_durable) as file:
+        file.write(content)

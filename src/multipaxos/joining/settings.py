@@ -4,6 +4,7 @@ import os
 import re
 import secrets
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
 from importlib.metadata import version
@@ -13,10 +14,10 @@ from typing import Any, TypeAlias, TypeVar
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.config import SERVERS_MAX, Config
 from multipaxos.configuration.in_code import mistakes_in
-from multipaxos.joining.directory import write_file
 from multipaxos.joining.entries import Entry, named_like_this_host, read_entry
 from multipaxos.joining.program import is_frozen
 from multipaxos.joining.tuning import read_tuning
+from multipaxos.system.files import atomic_file
 from multipaxos.text_file import user_path
 
 T = TypeVar("T")
@@ -220,7 +221,8 @@ def _kept_secret(directory: Path) -> tuple[str, ...]:
     path = directory / "secret"
     if not path.exists():
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        write_file(path, secrets.token_hex(32).encode(), replaces=False)
+        with suppress(FileExistsError), atomic_file(path, replaces=False) as file:
+            file.write(secrets.token_hex(32).encode())
     return _read_secrets(path.read_text(encoding="utf-8", errors="replace"), str(path))
 
 

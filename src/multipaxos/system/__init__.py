@@ -1,1 +1,1 @@
-"""What servers and clients need from the operating system: a clock, forks, and what it lacks."""
+"""What servers and clients need from the operating system: clocks, files, forks and limits."""

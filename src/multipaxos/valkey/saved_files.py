@@ -11,12 +11,11 @@ import time
 from collections.abc import Iterator
 from contextlib import aclosing, suppress
 from pathlib import Path
-from tempfile import NamedTemporaryFile
-from typing import IO
 
 import msgspec
 from msgspec import Struct
 
+from multipaxos.system.files import atomic_file, make_directory
 from multipaxos.valkey.control import Valkey
 from multipaxos.valkey.records import Head
 from multipaxos.valkey.witness import Witness
@@ -60,14 +59,14 @@ class Claim(Struct, frozen=True, kw_only=True):
 async def save(valkey: Valkey, name: str, head: Head, witness: Witness) -> tuple[Path, Claim]:
     """Save the data of *valkey*, which was fed or has written the log up to *head* at most."""
     folder = _lasting_folder()
-    folder.mkdir(0o700, parents=True, exist_ok=True)
-    with NamedTemporaryFile(dir=folder) as file:
-        async with aclosing(await valkey.dump()) as dump:
-            await dump.save(file)
+    make_directory(folder, 0o700)
+    async with aclosing(await valkey.dump()) as dump:
         offset = min(dump.offset, head.offset)
         moment = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         path = folder / f"{name}-{head.writes}-{moment}-{offset}.rdb"
-        _keep(file, path)
+        # Another keeper on this host may have saved the same data.
+        with suppress(FileExistsError), atomic_file(path, replaces=False) as file:
+            await dump.save(file)
     return path, Claim(
         name=name,
         offset=offset,
@@ -80,9 +79,8 @@ async def save(valkey: Valkey, name: str, head: Head, witness: Witness) -> tuple
 
 def remember(path: Path, claim: Claim) -> None:
     """Put the *claim* beside the saved file at *path*."""
-    with NamedTemporaryFile(dir=path.parent) as file:
+    with suppress(FileExistsError), atomic_file(path.with_suffix(CLAIM), replaces=False) as file:
         file.write(msgspec.json.encode(claim))
-        _keep(file, path.with_suffix(CLAIM))
 
 
 def claims(name: str) -> Iterator[tuple[Path, Claim]]:
@@ -93,15 +91,6 @@ def claims(name: str) -> Iterator[tuple[Path, Claim]]:
                 claim = msgspec.json.decode(path.with_suffix(CLAIM).read_bytes(), type=Claim)
                 if claim.name == name:
                     yield path, claim
-
-
-def _keep(file: IO[bytes], path: Path) -> None:
-    """Give the temporary *file* the lasting name *path*."""
-    file.flush()
-    os.fsync(file.fileno())
-    with suppress(FileExistsError):  # Another keeper on this host has the same data.
-        path.hardlink_to(file.name)
-    os.fsync(file.fileno())
 
 
 def _lasting_folder() -> Path:

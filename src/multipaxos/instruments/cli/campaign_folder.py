@@ -11,6 +11,7 @@ from multipaxos.cli.entry import BadInputError, writing
 from multipaxos.instruments.simulation.campaigns.campaign import CampaignPlan, RunReport
 from multipaxos.instruments.simulation.campaigns.dask_cluster import installed_version
 from multipaxos.instruments.simulation.campaigns.search import Search
+from multipaxos.system.files import atomic_file
 
 PROGRESS = "campaign.json"
 
@@ -80,10 +81,8 @@ class CampaignFolder:
 
     def _save(self, name: str, text: str) -> None:
         # An interrupted write must leave the old file intact.
-        new = self.folder / f"{name}.new"
-        with writing(self.folder / name):
-            new.write_text(text, encoding="utf-8")
-            new.replace(self.folder / name)
+        with writing(self.folder / name), atomic_file(self.folder / name, mode=0o666) as file:
+            file.write(text.encode())
 
 
 def _options_of(plan: CampaignPlan) -> str:

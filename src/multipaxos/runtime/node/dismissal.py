@@ -9,7 +9,6 @@ deleting the extra file makes the server forget the news.
 """
 
 from collections.abc import Callable
-from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -20,6 +19,7 @@ from multipaxos.configuration.address import Address
 from multipaxos.runtime.node.operator_log import OperatorLog
 from multipaxos.runtime.ports import StorageError
 from multipaxos.runtime.storage.file_system import REAL_FILES
+from multipaxos.system.files import atomic_file
 
 
 class _News(msgspec.Struct, frozen=True):
@@ -66,14 +66,10 @@ class Dismissal:
         known = replica.superseded_by, replica.unlisted_at
         if known == self._saved:
             return
-        self._saved, unfinished = known, self._path.with_suffix(".dismissed.new")
+        self._saved = known
         try:
-            REAL_FILES.remove(unfinished)
-            with closing(REAL_FILES.create(unfinished)) as file:
-                file.write(0, msgspec.json.encode(_News(replica.chain_id, *known, replica.told_by)))
-                file.sync()
-            REAL_FILES.rename(unfinished, self._path)
-            REAL_FILES.sync_directory(self._path.parent)
+            with atomic_file(self._path) as file:
+                file.write(msgspec.json.encode(_News(replica.chain_id, *known, replica.told_by)))
         except OSError as error:
             self._tell(f"cannot write {self._path}: {error.strerror}. Do not start it again")
 

@@ -16,25 +16,17 @@ from typing import BinaryIO, NamedTuple, Protocol
 from typing_extensions import override
 
 from multipaxos.runtime.ports import StorageError
+from multipaxos.system import files
 from multipaxos.system.forking import let_go, tell_after_fork
 
 BLOCK_BYTES = 2**20
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
-NOT_SUPPORTED = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
 
 _identity_of: Callable[[os.stat_result], tuple[int, int]] = attrgetter("st_dev", "st_ino")
-_FULL_SYNC: int | None = None
-"""
-The fcntl command that flushes the drive's cache on macOS, or None on other systems.
-
-It is needed because fsync on macOS does not flush that cache.
-"""
 # Tolerate a missing fcntl, so that the simulator can import this module on Windows. Real servers,
 # which need fcntl, do not run there.
 with suppress(ImportError):
     import fcntl
-
-    _FULL_SYNC = getattr(fcntl, "F_FULLFSYNC", None)
 
 
 class Stamp(NamedTuple):
@@ -203,7 +195,7 @@ class RealFileSystem:
 
     def sync(self, path: Path) -> None:
         """Open and sync the file at *path*. This also flushes what other processes wrote to it."""
-        _sync_path(path, os.O_RDONLY)
+        files.sync_path(path)
 
     def rewrite(self, path: Path) -> None:
         """
@@ -218,38 +210,14 @@ class RealFileSystem:
                 file.seek(-len(block), os.SEEK_CUR)
                 file.write(block)
             file.flush()
-            sync_file(file.fileno())
+            files.sync_file(file.fileno())
 
     def sync_directory(self, directory: Path) -> None:
-        """Sync the directory itself, except on Windows, which has no way to do that."""
-        if hasattr(os, "O_DIRECTORY"):
-            _sync_path(directory, os.O_RDONLY | os.O_DIRECTORY)
+        """Sync the directory itself."""
+        files.sync_directory(directory)
 
 
 REAL_FILES = RealFileSystem()
-
-
-def sync_file(descriptor: int) -> None:
-    """Flush the open file to disk, or raise OSError."""
-    if _FULL_SYNC is not None:
-        try:
-            fcntl.fcntl(descriptor, _FULL_SYNC)
-        except OSError as error:
-            # Fall back to fsync if the file system lacks F_FULLFSYNC, as network shares do. Any
-            # other error means that the sync has failed.
-            if error.errno not in NOT_SUPPORTED:
-                raise
-        else:
-            return
-    os.fsync(descriptor)
-
-
-def _sync_path(path: Path, flags: int) -> None:
-    descriptor = os.open(path, flags)
-    try:
-        sync_file(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 class _RealFile:
@@ -281,12 +249,12 @@ class _RealFile:
             self.write(offset + written, data[written:])
 
     def sync(self) -> None:
-        if _FULL_SYNC is None:
+        if files.FULL_SYNC is None:
             # fdatasync is faster than fsync, because it does not wait for the modification time to
             # reach the disk.
             os.fdatasync(self._descriptor)
         else:
-            sync_file(self._descriptor)
+            files.sync_file(self._descriptor)
 
     def close(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1

@@ -1,0 +1,90 @@
+"""Flushes files to the disk, and writes a file so that it appears whole or not at all."""
+
+import errno
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO
+
+NOT_SUPPORTED = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
+FULL_SYNC: int | None = None
+"""The fcntl command that flushes the drive's cache on macOS, where fsync does not."""
+with suppress(ImportError):
+    import fcntl
+
+    FULL_SYNC = getattr(fcntl, "F_FULLFSYNC", None)
+
+
+@contextmanager
+def atomic_file(
+    path: Path, *, replaces: bool = True, mode: int = 0o600, is_durable: bool = True
+) -> Iterator[BinaryIO]:
+    """
+    Yield a new file, which gets the name *path* at the end unless there is an exception.
+
+    If it *is_durable*, its content and its name then survive a power cut. Raises OSError, which is
+    FileExistsError if *path* exists by then and *replaces* is false.
+    """
+    unfinished = path.with_name(f".{path.name}.{os.urandom(4).hex()}")
+    try:
+        with open(unfinished, "x+b", opener=partial(os.open, mode=mode)) as file:
+            yield file
+            if is_durable:
+                file.flush()
+                sync_file(file.fileno())
+        (os.replace if replaces else _give_unused_name)(unfinished, path)
+    finally:
+        with suppress(OSError):
+            unfinished.unlink()
+    if is_durable:
+        sync_directory(path.parent)
+
+
+def _give_unused_name(unfinished: Path, path: Path) -> None:
+    try:
+        # Unlike a rename, a hard link never replaces a file that was created meanwhile.
+        path.hardlink_to(unfinished)
+    except OSError:
+        if path.exists():
+            raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), str(path)) from None
+        unfinished.replace(path)  # Some file systems have no hard links.
+
+
+def make_directory(directory: Path, mode: int = 0o777) -> None:
+    """Create *directory* and its parents if they are missing, so that they survive a power cut."""
+    if not directory.is_dir():
+        make_directory(directory.parent)
+        directory.mkdir(mode, exist_ok=True)
+        sync_directory(directory.parent)
+
+
+def sync_file(descriptor: int) -> None:
+    """Flush the open file to disk, or raise OSError."""
+    if FULL_SYNC is not None:
+        try:
+            fcntl.fcntl(descriptor, FULL_SYNC)
+        except OSError as error:
+            # Fall back to fsync if the file system lacks F_FULLFSYNC, as network shares do. Any
+            # other error means that the sync has failed.
+            if error.errno not in NOT_SUPPORTED:
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+def sync_path(path: Path) -> None:
+    """Flush the file at *path* to disk, including what other processes wrote to it."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        sync_file(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def sync_directory(directory: Path) -> None:
+    """Flush the names in *directory* to disk, except on Windows, which has no way to do that."""
+    if hasattr(os, "O_DIRECTORY"):
+        sync_path(directory)
