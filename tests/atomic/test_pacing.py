@@ -443,3 +443,31 @@ def test_the_turn_passes_to_the_thread_that_has_waited_longest(
     adder(store)("n", rival)
 
     assert [turn.is_set() for turn in waiting] == [True, False]
+
+
+def test_a_batch_is_not_committed_if_one_of_its_calls_has_timed_out() -> None:
+    """The time of the first call ends during the run of the second, which has seen its write."""
+
+    async def main() -> None:
+        store = Store()
+        numbers = ReplicatedDict(store, "", type=int)
+
+        @store.atomic
+        def add(amount: int, seconds: float) -> None:
+            numbers["n"] = numbers.get("n", 0) + amount
+            store._runner._now = lambda: now() + seconds  # noqa: SLF001 - the run takes time
+
+        async def call(amount: int, *, seconds: float, timeout_seconds: float) -> None:
+            store.timeout_seconds = timeout_seconds
+            await add(amount, seconds)
+
+        first, second = await asyncio.gather(
+            call(1, seconds=0, timeout_seconds=1),
+            call(10, seconds=2, timeout_seconds=5),
+            return_exceptions=True,
+        )
+
+        assert (type(first), second) == (RefusedError, None)
+        assert await store.get("n") == "10"
+
+    run(main())
