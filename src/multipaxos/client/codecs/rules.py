@@ -4,13 +4,17 @@ Applies pydantic's *rules* where msgspec would skip them: its dataclasses and it
 If a dict's type shows such rules, pydantic reads and writes the whole value. If they are only in
 the fields of a plain class, msgspec does, and pydantic then checks those fields. It could not read
 the value itself, since it does not know all classes, and its JSON differs: for bytes, for example.
+
+So msgspec has already parsed what pydantic checks. Marks that describe an encoding are skipped, and
+so is a validator of raw input that cannot take the parsed value.
 """
 
 import dataclasses
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from itertools import chain
-from types import UnionType
+from types import NoneType, UnionType
 from typing import (
     Annotated,
     Any,
@@ -34,6 +38,9 @@ Variables: TypeAlias = Mapping[Any, Any]
 """The types that the type variables of a generic class stand for."""
 
 _WRAPPERS = (Annotated, Final, Required, NotRequired, ReadOnly)
+_ENCODINGS = frozenset({"EncodedBytes", "EncodedStr", "Json", "Discriminator"})
+_RAW_VALIDATORS = frozenset({"BeforeValidator", "PlainValidator", "WrapValidator"})
+_JSON_TYPES = (NoneType, bool, int, float, str, list, dict)
 
 
 def is_for_pydantic(kind: Any) -> bool:
@@ -50,19 +57,27 @@ class Rules:
         """Know no class yet. Use :meth:`within` instead."""
         self._hints: dict[type, dict[str, Any]] = {}
         """The types of the fields of each class."""
-        self._adapters: dict[int, tuple[Any, Any]] = {}
-        """Each type with constraints and its adapter, by identity: a type may be unhashable."""
+        self._adapters: dict[int, tuple[Any, Any, Any]] = {}
+        """Each type with constraints and its adapters, by identity: a type may be unhashable."""
+        self._marks: dict[type, set[str]] = {}
+        """The names of the marks at any depth of each pydantic dataclass."""
 
     @classmethod
     def within(cls, kind: Any) -> Self | None:
         """Return the rules at any depth of *kind*; None if there are none."""
-        rules, seen, kinds = cls(), {}, [kind] if "pydantic" in sys.modules else []
+        rules = cls()
+        has_rules = "pydantic" in sys.modules and any(map(_has_own_rules, rules._types_in(kind)))
+        return rules if has_rules else None
+
+    def _types_in(self, kind: Any) -> Iterator[Any]:
+        """Yield the types and marks at any depth of *kind*."""
+        seen, kinds = {}, [kind]
         while kinds:
             if id(kind := kinds.pop()) not in seen:
                 seen[id(kind)] = kind
+                yield kind
                 kinds += [get_origin(kind), *get_args(kind), _meaning(kind, {})]
-                kinds += rules._fields_of(kind).values()
-        return rules if any(map(_has_own_rules, seen.values())) else None
+                kinds += self._fields_of(kind).values()
 
     def apply(self, kind: Any, value: Any, variables: Variables) -> Any:
         """Return *value*, which msgspec has decoded as *kind*, validated. Raises ValueError."""
@@ -81,7 +96,7 @@ class Rules:
             value = self._apply_to_items(arguments, value, variables)
         if origin is Annotated:
             return self._constrained(kind, value) if _has_own_rules(kind) else value
-        return _revalidated(value) if _has_own_rules(origin) else value
+        return self._revalidated(value) if _has_own_rules(origin) else value
 
     def _apply_to_fields(self, hints: dict[str, Any], value: Any, variables: Variables) -> Any:
         fields = _fields_in(value)
@@ -109,14 +124,38 @@ class Rules:
 
     def _constrained(self, kind: Any, value: Any) -> Any:
         if id(kind) not in self._adapters:
-            # Of a Field(), only the constraints matter here. pydantic would warn about an alias.
-            marks = [one.metadata if _is_field_info(one) else [one] for one in kind.__metadata__]
-            checked = Annotated[kind.__origin__, None, *chain.from_iterable(marks)]
-            # pydantic takes no configuration for a bare dataclass, so the type is put in a list.
-            config = {"arbitrary_types_allowed": True, "title": "this field"}
-            adapter = sys.modules["pydantic"].TypeAdapter(list[checked], config=config)
-            self._adapters[id(kind)] = kind, adapter
-        return self._adapters[id(kind)][1].validate_python([value])[0]
+            adapters = _adapter(kind, _ENCODINGS), _adapter(kind, _ENCODINGS | _RAW_VALIDATORS)
+            self._adapters[id(kind)] = kind, *adapters
+        _, for_raw, for_parsed = self._adapters[id(kind)]
+        if type(value) in _JSON_TYPES:
+            with suppress(TypeError, AttributeError):
+                return for_raw.validate_python(value)
+        return for_parsed.validate_python(value)
+
+    def _revalidated(self, record: Any) -> Any:
+        """Return a new pydantic dataclass like *record*, since pydantic trusts an instance."""
+        kind, fields = type(record), _fields_in(record)
+        if kind not in self._marks:
+            self._marks[kind] = {type(one).__name__ for one in self._types_in(kind)}
+        declared = kind.__pydantic_fields__
+        if self._marks[kind] & (_ENCODINGS - {"Discriminator"}):
+            return _with_defaults(record)
+        late = {one.name for one in dataclasses.fields(kind) if not one.init}
+        late |= {name for name, field in declared.items() if field.init is False}
+        arguments = {name: part for name, part in fields.items() if name not in late}
+        has_aliases = any(field.validation_alias for field in declared.values())
+        options = {"by_name": True} if has_aliases else {}
+        try:
+            record = kind.__pydantic_validator__.validate_python(arguments, strict=False, **options)
+        except (TypeError, AttributeError):
+            methods = kind.__pydantic_decorators__
+            validators = (methods.field_validators | methods.model_validators).values()
+            takes_raw_input = any(one.info.mode != "after" for one in validators)
+            if not (takes_raw_input or self._marks[kind] & _RAW_VALIDATORS):
+                raise
+        for name in late & fields.keys():
+            object.__setattr__(record, name, fields[name])
+        return _with_defaults(record)
 
     def _fields_of(self, kind: Any) -> dict[str, Any]:
         """Return the types of the fields that msgspec decodes for *kind*, if that is a class."""
@@ -135,8 +174,7 @@ class Rules:
 def _with_default(hint: Any, owner: type, name: str) -> Any:
     """Return the type *hint* of a field, with the rules in a default like ``Field(ge=0)``."""
     default = getattr(getattr(owner, "__dataclass_fields__", {}).get(name), "default", None)
-    is_skipped = _is_field_info(default) and not _has_own_rules(owner)
-    return Annotated[hint, default] if is_skipped else hint
+    return Annotated[hint, default] if _is_field_info(default) else hint
 
 
 def _is_field_info(value: object) -> bool:
@@ -155,12 +193,39 @@ def _fields_in(value: Any) -> dict[str, Any]:
     }
 
 
-def _revalidated(record: Any) -> Any:
-    """Return a new pydantic dataclass with the fields of *record*: pydantic trusts an instance."""
-    kind, fields = type(record), _fields_in(record)
-    has_aliases = any(field.validation_alias for field in kind.__pydantic_fields__.values())
-    options = {"by_name": True} if has_aliases else {}
-    return kind.__pydantic_validator__.validate_python(fields, strict=False, **options)
+def _with_defaults(record: Any) -> Any:
+    """Give *record* the real default wherever msgspec took ``Field()`` for one."""
+    for name in record.__pydantic_fields__:
+        field: Any = getattr(record, name, None)
+        if _is_field_info(field):
+            if field.is_required():
+                raise ValueError(f"the field {name} is missing")
+            object.__setattr__(record, name, field.get_default(call_default_factory=True))
+    return record
+
+
+def _adapter(kind: Any, skipped: frozenset[str]) -> Any:
+    """Return an adapter for the marks of the annotated *kind*, but for the *skipped* ones."""
+    # Of a Field(), only the constraints matter here. pydantic would warn about an alias.
+    marks = [one.metadata if _is_field_info(one) else [one] for one in kind.__metadata__]
+    if (outer := _outer(kind)) in (Any, Any | None):
+        skipped |= {"Strict", "InstanceOf"}  # msgspec has checked the class of a record.
+    kept = [one for one in chain.from_iterable(marks) if type(one).__name__ not in skipped]
+    config = {"arbitrary_types_allowed": True, "title": "this field"}
+    return sys.modules["pydantic"].TypeAdapter(Annotated[outer, None, *kept], config=config)
+
+
+def _outer(kind: Any) -> Any:
+    """Return *kind* without the types of its items and fields, which are checked already."""
+    origin = get_origin(kind) or kind
+    if (meaning := _meaning(kind, {})) is not kind:
+        return _outer(meaning)
+    if origin in (Union, UnionType):
+        return Union[*map(_outer, get_args(kind))]
+    if not isinstance(origin, type):
+        return kind
+    is_record = field_names(origin) is not None or hasattr(origin, "_fields")
+    return Any if is_record else dict if is_typeddict(origin) else origin
 
 
 def _has_own_rules(kind: Any) -> bool:
