@@ -1,17 +1,23 @@
 """During a rolling deployment, old code keeps the fields that new code has added."""
 
+import gc
 import json
+import sys
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
-from typing import Any, TypedDict
+from itertools import count
+from typing import Annotated, Any, TypedDict
 
 import msgspec
 import pydantic
 import pytest
+from tests.atomic.world import Store, run
 
 from multipaxos import ReplicatedDict, Value
-from multipaxos.client.codecs import typed
+from multipaxos.client.codecs.memory import HANDED_OUT_MAX
 
 
 @dataclass
@@ -120,7 +126,7 @@ def test_a_changed_copy_inherits(store: Value, orders: Any, *, is_atomic: bool) 
     """That is how a frozen class is changed."""
 
     def change() -> None:
-        order = deepcopy(orders["17"])
+        order = orders["17"]
         orders["17"] = replace(order, who="Bob", gift=replace(order.gift, count=2))
 
     (store.atomic(change) if is_atomic else change)()
@@ -149,6 +155,7 @@ def test_fields_move_with_their_objects_to_other_keys(store: Value, orders: Any)
     "change",
     [
         lambda lines: lines.__setitem__(0, Line("chair")),
+        lambda lines: lines.__setitem__(slice(None), deepcopy(lines)),
         lambda lines: lines.append(replace(lines.pop(0), count=5)),
         lambda lines: lines.extend([replace(lines[0]), replace(lines.pop(0))]),
     ],
@@ -161,76 +168,162 @@ def test_an_ambiguous_place_is_refused(store: Value, orders: Any, change: Any) -
     assert stored(store) == ORDER
 
 
-def test_an_exact_copy_inherits_anywhere_in_a_list(store: Value, orders: Any) -> None:
-    """No other element is equal to it."""
-    store.atomic(lambda: setattr(orders["17"], "lines", deepcopy(orders["17"].lines)[::-1]))()
+def test_a_new_object_inherits_without_a_read(store: Value, orders: Any) -> None:
+    """A row in SQL keeps its other columns in the same way."""
+    orders["17"] = Order("Bob")
 
-    assert stored(store)["lines"] == [DESK, LAMP]
-
-
-def test_a_value_that_was_never_read_is_not_replaced(store: Value, orders: Any) -> None:
-    """The new object may have nothing to do with it. Nor does an earlier value count."""
-    orders["17"]
-    store.set("17", json.dumps(ORDER | {"who": "Eve"}))
-
-    with pytest.raises(ValueError, match=r"would drop `\$.lines\[0\].colour`.*read the value"):
-        orders["17"] = Order("Bob")
+    assert stored(store) == ORDER | {"who": "Bob", "lines": [], "gift": None}
 
 
-def test_a_function_gains_nothing_from_the_reads_of_others(store: Value, orders: Any) -> None:
-    """Otherwise one request's read would let the next request give Ada's payment to Bob."""
-    order = orders["17"]
-
-    with pytest.raises(ValueError, match="read the value"):
-        store.atomic(lambda: orders.update({"17": Order("Bob")}))()
-    order.who = "Eve"
-    store.atomic(lambda: orders.update({"17": order}))()
-
-    assert stored(store) == ORDER | {"who": "Eve"}
-
-
-def test_a_copy_of_another_object_inherits_nothing(store: Value, orders: Any) -> None:
-    """The lamp must not get the pen's wrapping."""
+def test_a_new_object_inherits_from_the_last_one_assigned(store: Value, orders: Any) -> None:
+    """Bob's order has taken the place of Ada's, so its copy is not paid."""
+    orders["18"] = Order("Bob")
 
     @store.atomic
-    def give_lamp() -> None:
-        orders["17"].gift = replace(orders["17"].lines[0])
+    def move() -> None:
+        orders["17"] = orders.pop("18")
+        orders["17"] = replace(orders["17"])
 
-    with pytest.raises(ValueError, match=r"would drop `\$.gift.wrapped`.*copy of another"):
-        give_lamp()
+    move()
+
+    assert stored(store) == {"who": "Bob", "lines": [], "gift": None}
 
 
-def test_an_object_can_be_written_back_twice(store: Value, orders: Any) -> None:
-    """It gets the unknown fields that are stored by then."""
+def test_an_object_can_be_changed_and_written_twice(store: Value, orders: Any) -> None:
+    """The second write starts from the places that the first has left."""
     order = orders["17"]
-    orders["17"] = order
-    store.set("17", json.dumps(ORDER | {"paid": False}))
-
-    order.who = "Bob"
+    order.gift = order.lines.pop()
     orders["17"] = order
 
-    assert stored(store) == ORDER | {"who": "Bob", "paid": False}
+    order.gift = replace(order.gift)
+    order.lines.append(Line("new"))
+    orders["17"] = order
+
+    assert stored(store) == ORDER | {"lines": [LAMP, NEW], "gift": DESK}
 
 
-def test_a_dict_remembers_only_its_newest_readings(
-    store: Value, orders: Any, monkeypatch: pytest.MonkeyPatch
+def test_equal_elements_can_change_places(store: Value) -> None:
+    """The old code's own JSON does not show that change."""
+    lines = ReplicatedDict(store, "", type=list[Line])
+    store.set("17", json.dumps(lamps := [LAMP, LAMP | {"colour": "blue"}]))
+
+    store.atomic(lambda key: lines[key].reverse())("17")
+
+    assert stored(store) == lamps[::-1]
+
+
+@pytest.mark.parametrize("kind", [Order, Any])
+@pytest.mark.filterwarnings("ignore:.*another value")
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda orders: orders.pop("17"),
+        lambda orders: orders.get_many("17")[0],
+        lambda orders: orders.copy()["17"],
+        lambda orders: next(iter(orders.store.atomic(orders.values)())),
+    ],
+)
+def test_each_way_of_reading_is_remembered(store: Value, orders: Any, read: Any, kind: Any) -> None:
+    """The object takes its fields to another dict."""
+    ReplicatedDict(store, "archive/", type=kind).setdefault("17", read(orders))
+
+    assert stored(store, "archive/17") == ORDER
+
+
+def test_fields_follow_a_result_into_the_next_call() -> None:
+    """Under asyncio, an object leaves as a result, and comes back as an argument."""
+
+    async def main() -> str:
+        store = Store()
+        orders = ReplicatedDict(store, "", type=OrderStruct)
+        await store.set("17", json.dumps(ORDER))
+        await store.atomic(orders.update)({"18": await store.atomic(orders.pop)("17")})
+        return await store.get("18")
+
+    assert json.loads(run(main())) == ORDER
+
+
+def test_the_reads_of_other_threads_change_nothing(store: Value) -> None:
+    """An object that allows weak references is remembered beyond the limit."""
+    lines = ReplicatedDict(store, "", type=list[Line])
+    store.set("17", json.dumps([LAMP]))
+    mine = lines["17"]
+    store.set("17", json.dumps([DESK] * 1000))
+
+    with ThreadPoolExecutor(4) as threads:
+        assert all(threads.map(lines.get, ["17"] * (3 * HANDED_OUT_MAX // 1000)))
+    lines["17"] = mine
+    gc.collect()
+
+    assert stored(store) == [LAMP]
+    assert len(lines._codec.memory.origins) < 2 * HANDED_OUT_MAX  # noqa: SLF001 - its size
+
+
+def test_a_forgotten_object_cannot_be_written_to_its_key(store: Value) -> None:
+    """An object that is read again can be written, and so can any object after a deletion."""
+    lines = ReplicatedDict(store, "", type=dict[int, LineStruct])
+    store.set("17", json.dumps({1: LAMP}))
+    store.set("many", json.dumps(dict.fromkeys(range(HANDED_OUT_MAX // 10), DESK)))
+    first = lines["17"]
+
+    assert all(map(lines.get, ["many"] * 10))
+    lines["18"] = first
+    assert all(map(lines.get, ["many"] * 11))
+    with pytest.raises(ValueError, match=r"'17' might drop.*one atomic function"):
+        lines["17"] = first
+    lines["17"] = lines["17"]
+    store.atomic(lambda: lines.update({"17": deepcopy(lines["17"])}))()
+
+    assert stored(store) == stored(store, "18") == {"1": LAMP}
+    del lines["17"]
+    lines["17"] = first
+
+
+@pytest.mark.parametrize("is_atomic", [True, False])
+def test_fields_can_be_dropped_on_purpose(store: Value, orders: Any, *, is_atomic: bool) -> None:
+    """Deleting the key and assigning a deep copy starts afresh."""
+    expected = msgspec.to_builtins(orders["17"])
+
+    def change() -> None:
+        orders["17"] = deepcopy(orders.pop("17"))
+
+    (store.atomic(change) if is_atomic else change)()
+
+    assert stored(store) == expected
+
+
+class User(pydantic.BaseModel):
+    """Its role has replaced a flag. Each decoding draws a new number."""
+
+    role: str = "guest"
+    drawn: int = 0
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def _migrate(cls, raw: Any) -> Any:
+        if raw.get("is_admin") and raw.get("role") == "banned":
+            raise ValueError("an administrator cannot be banned")
+        role = {"role": "admin"} if raw.get("is_admin") else {}
+        return raw | role | {"drawn": next(NUMBERS)}
+
+
+NUMBERS = count()
+
+
+@pytest.mark.filterwarnings("ignore:.*another value")
+@pytest.mark.parametrize("role, flags", [("guest", [None, True]), ("banned", [None, None])])
+def test_a_field_that_would_change_the_value_is_left_out(
+    store: Value, role: str, flags: Any
 ) -> None:
-    """An older one is refused, and loses nothing."""
-    monkeypatch.setattr(typed, "ORIGINS_MAX", 1)
-    store.set("18", json.dumps(ORDER))
-    first, second = orders["17"], orders["18"]
+    """Other fields stay."""
+    users = ReplicatedDict(store, "", type=list[User])
+    store.set("17", json.dumps([{"is_admin": True, "age": age} for age in (1, 2)]))
 
-    orders["18"] = second
-    with pytest.raises(ValueError, match="would drop"):
-        orders["17"] = first
+    store.atomic(lambda: setattr(users["17"][0], "role", role))()
 
-
-def test_fields_can_be_dropped_on_purpose(store: Value, orders: Any) -> None:
-    """Deleting the key and assigning a new object starts afresh."""
-    store.atomic(lambda: orders.update({"17": replace(orders.pop("17"), gift=None)}))()
-
-    lines = [{"article": article, "count": 1} for article in ("lamp", "desk")]
-    assert stored(store) == {"who": "Ada", "lines": lines, "gift": None}
+    assert [user.role for user in users["17"]] == [role, "admin"]
+    assert [user.get("is_admin") for user in stored(store)] == flags
+    assert [user["age"] for user in stored(store)] == [1, 2]
 
 
 class Sparse(msgspec.Struct, omit_defaults=True):
@@ -280,13 +373,82 @@ class Seat:
     number: int
 
 
-def test_a_field_never_goes_to_another_member_of_a_set(store: Value) -> None:
-    """Decoding changes their order."""
-    values = ReplicatedDict(store, "", type=set[Seat])
-    store.set("k", json.dumps([{"number": number, "twice": 2 * number} for number in range(20)]))
+def by_number(seats: Any) -> list[Seat]:
+    """Return *seats* in order."""
+    return sorted(seats, key=lambda seat: seat.number)
 
-    with pytest.raises(ValueError, match="order in the list"):
-        store.atomic(lambda: values["k"].add(Seat(99)))()
+
+def seats_of(numbers: Any) -> list[dict[str, int]]:
+    """Return seats as the new code stores them."""
+    return [{"number": number, "twice": 2 * number} for number in numbers]
+
+
+@pytest.mark.parametrize(
+    "kind",
+    [
+        set[Seat],
+        frozenset[Seat],
+        tuple[Seat, ...],
+        Annotated[list[Seat], pydantic.AfterValidator(by_number)],
+    ],
+)
+def test_a_field_never_goes_to_another_element(store: Value, kind: Any) -> None:
+    """That holds even if decoding changes their order."""
+    values = ReplicatedDict(store, "", type=kind)
+    store.set("17", json.dumps(seats_of(range(20, 0, -1))))
+    seats = values["17"]
+
+    with pytest.raises(ValueError, match="may be a copy"):
+        values["17"] = type(seats)(map(replace, seats))
+    values["17"] = type(seats)(by_number(seats)[1:])
+
+    assert sorted(stored(store), key=lambda seat: seat["number"]) == seats_of(range(2, 21))
+
+
+@pytest.mark.parametrize(
+    "kind, seats",
+    [
+        (set[Seat], [{"number": 1}, {"number": 1, "deck": 2}]),
+        (Annotated[set[Seat], pydantic.PlainSerializer(by_number)], seats_of(range(20))),
+    ],
+)
+def test_elements_that_cannot_be_followed_are_refused(store: Value, kind: Any, seats: Any) -> None:
+    """A set has merged two elements, or a serializer writes them in another order."""
+    values = ReplicatedDict(store, "", type=kind)
+    store.set("17", json.dumps(seats))
+
+    with pytest.raises(ValueError, match="would drop"):
+        store.atomic(lambda: values["17"].add(Seat(99)))()
+
+
+@pytest.mark.filterwarnings("ignore:.*another value")
+@pytest.mark.parametrize(
+    "kind, change",
+    [
+        (list[Seat], deepcopy),
+        (list[Seat], lambda seats: seats[::-1]),
+        (set[Seat], lambda seats: {*seats, Seat(-1)}),
+        (dict[int, Seat], deepcopy),
+        (dict[int, User], lambda users: {number: User() for number in users}),
+    ],
+)
+def test_the_work_grows_in_proportion_to_the_value(store: Value, kind: Any, change: Any) -> None:
+    """Four times as many elements take about four times as many calls."""
+    values = ReplicatedDict(store, "", type=kind)
+
+    def calls(size: int) -> int:
+        seats = [seat | {"is_admin": True} for seat in seats_of(range(size))]
+        store.set("k", json.dumps(dict(enumerate(seats)) if kind.__origin__ is dict else seats))
+        counter, profile = count(), sys.getprofile()
+        sys.setprofile(lambda *_: next(counter))
+        try:
+            with suppress(ValueError):
+                store.atomic(lambda: values.update(k=change(values["k"])))()
+        finally:
+            sys.setprofile(profile)
+        return next(counter)
+
+    assert calls(400) < 4.5 * calls(100)
 
 
 def test_a_new_value_with_a_field_that_the_type_lacks_is_refused(store: Value) -> None:

@@ -102,6 +102,10 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "A compressed input file of a `multipaxos` command: <text_file.UNPACKED_MAX> bytes "
             "after decompression."
         ),
+        (
+            "The objects with [unknown fields](clients.md#unknown-fields) that a typed dict "
+            "remembers: at least <client.codecs.memory.HANDED_OUT_MAX>."
+        ),
     ],
     "Client and metrics ports": [
         (
@@ -284,7 +288,6 @@ INTERNAL = frozenset(
         "COMPARED_CHARACTERS_MAX",
         "CLAIM_CHARACTERS_MAX",
         "EXPIRY_SECONDS_MAX",
-        "ORIGINS_MAX",
         "MOVE_SHARE_MAX",
         "MOVE_SECONDS_MAX",
         "BOUNDS_CHARACTERS_MAX",

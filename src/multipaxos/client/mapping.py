@@ -15,8 +15,9 @@ from typing import Any, Generic, overload
 from typing_extensions import TypeVar, override
 
 from multipaxos.client.atomic.requests import CLAIM_SUFFIX
-from multipaxos.client.atomic.run import Run, current_run
+from multipaxos.client.atomic.run import Run, current_run, memories_of
 from multipaxos.client.calls import milliseconds
+from multipaxos.client.codecs.memory import Memory
 from multipaxos.client.codecs.plain import Codec
 from multipaxos.client.codecs.typed import TypedCodec
 from multipaxos.client.methods import AsyncMethods, BlockingMethods
@@ -78,7 +79,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             )
         self.store: Any = store
         self.prefix = prefix
-        self._codec = Codec() if type is None else TypedCodec(type)
+        memory = Memory(store._memories)  # noqa: SLF001 - part of the store
+        self._codec = Codec(memory) if type is None else TypedCodec(type, memory)
 
     @override
     def __getitem__(self, key: str) -> V:
@@ -103,6 +105,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     @override
     def __delitem__(self, key: str) -> None:
         stored, run = self._stored(key), self._run()
+        if run is None:
+            self._codec.memory.forgotten.pop(stored, None)
         if run and run.has(stored):
             run.delete(stored)
         elif run or not self.store.delete(stored):
@@ -184,16 +188,9 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     ) -> None:
         """Set all these items in one step."""
         items = dict(other, **more)
-        is_outside = self._run() is None
-
-        def assign() -> None:
-            if is_outside and (run := self._run()):
-                run.is_assignment = True
-            MutableMapping.update(self, items)
-
         if self._needs_function():
-            # Not as an argument, which would be copied: the dict knows the objects that it read.
-            self.store.atomic(assign)()
+            # Not as an argument, which would be copied for each run.
+            self.store.atomic(lambda: MutableMapping.update(self, items))()
         else:
             encode = self._codec.encode
             self.store.set_many({self._writable(key): encode(key, items[key]) for key in items})
@@ -203,6 +200,10 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         """Set *key* unless it exists, in one step; return its value."""
         if self._run():
             return super().setdefault(key, default)
+        if self._needs_function() and memories_of(self.store):
+            # The default may have been read, with unknown fields.
+            value: V = self.store.atomic(self.setdefault)(key, default)
+            return value
         text = self._codec.encode(self._writable(key), default)
         old = self.store.call("SET", self._stored(key), text, "NX", "GET")
         return self._decode(key, text if old is None else old)
@@ -239,6 +240,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         if self._run():
             raise TypeError("an atomic function cannot clear a dict: use store.delete_prefix")
         self.store.delete_prefix(self.prefix)
+        self._codec.memory.forgotten.clear()
 
     def _run(self) -> Run | None:
         """Return the run of the atomic function that the caller is in, if any."""

@@ -11,8 +11,8 @@ from io import IOBase
 from types import CoroutineType
 from typing import Any
 
-from multipaxos.client.atomic.run import CURRENT, Run, Texts, Write
-from multipaxos.client.codecs.objects import SCALARS, foreign_parts
+from multipaxos.client.atomic.run import CURRENT, Run, Texts, Write, memories_of
+from multipaxos.client.codecs.objects import SCALARS, reachable
 from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOutcomeError
 
 NOT_PLAIN = "an atomic function must be a plain def, without async, await or yield"
@@ -25,32 +25,39 @@ LOSSES_TO_CLAIM_ALL = 6
 """After this many lost races, it claims all keys that it reads."""
 
 
-def copier_of(arguments: list[Any]) -> Callable[[], list[Any]]:
+def copier_of(arguments: list[Any], store: object) -> Callable[[Run], list[Any]]:
     """Return a function that copies the data in *arguments*, so that a run may change it."""
     if SCALARS.issuperset(map(type, arguments)):
-        return lambda: arguments
-    shared = {id(part): part for part in foreign_parts(arguments)}
+        return lambda _: arguments
+    objects, foreign = reachable(arguments)
+    shared = {id(part): part for part in foreign}
     if any(isinstance(part, Iterator) for part in shared.values()):
         raise TypeError("an atomic function runs several times: pass it a list, not an iterator")
-    if not shared:
+    was_read = any(one in memory.origins for memory in memories_of(store) for one in objects)
+    if not (shared or was_read):
         with suppress(Exception):  # A local class cannot be pickled, for example.
-            return partial(pickle.loads, pickle.dumps(arguments))  # Much quicker than deepcopy.
+            pickled = pickle.dumps(arguments)  # Much quicker than deepcopy.
+            return lambda _: pickle.loads(pickled)  # noqa: S301 - our own pickle
     return partial(_copy_of, arguments, shared)
 
 
-def _copy_of(arguments: list[Any], shared: dict[int, object]) -> list[Any]:
+def _copy_of(arguments: list[Any], shared: dict[int, object], run: Run) -> list[Any]:
+    copies = dict(shared)
     try:
-        return deepcopy(arguments, dict(shared))
+        arguments = deepcopy(arguments, copies)
     except Exception as error:
         said = f"an atomic function runs several times, but its arguments cannot be copied: {error}"
         raise TypeError(said) from error
+    run.adopt(copies)
+    return arguments
 
 
-def _check_result(result: object) -> None:
-    """Raise TypeError if a part of *result* would run after the call, outside its snapshot."""
-    for part in foreign_parts(result):
+def _checked_objects(result: object) -> dict[int, object]:
+    """Return the objects in *result*. Raises TypeError if one of them would run after the call."""
+    objects, foreign = reachable(result)
+    for part in foreign:
         if isinstance(part, ValuesView | ItemsView):
-            _check_result([*part])
+            objects |= _checked_objects([*part])
         if isinstance(part, CoroutineType):
             part.close()
             raise TypeError(NOT_PLAIN)
@@ -59,6 +66,7 @@ def _check_result(result: object) -> None:
                 f"an atomic function cannot return a lazy {type(part).__name__}, which would run "
                 "after the call: return a list"
             )
+    return objects
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -66,7 +74,7 @@ class Call:
     """A function with its arguments, and what its runs have shown so far."""
 
     function: Callable[..., Any]
-    arguments: Callable[[], list[Any]]
+    arguments: Callable[[Run], list[Any]]
     """Returns the arguments for a run. The last ones are passed by their *keywords*."""
     keywords: tuple[str, ...]
     deadline: float
@@ -101,6 +109,7 @@ class Call:
     """Those of *keys* that the last snapshot really had."""
     _has_returned: bool = False
     _result: Any = None
+    _conclude: Callable[[], None] = lambda: None
     _error: BaseException | None = None
 
     def run(self, run: Run) -> None:
@@ -127,11 +136,11 @@ class Call:
 
     def _run(self, run: Run) -> None:
         CURRENT.set(run)
-        arguments = self.arguments()
+        arguments = self.arguments(run)
         count = len(arguments) - len(self.keywords)
         options = dict(zip(self.keywords, arguments[count:], strict=True))
         self._result = self.function(*arguments[:count], **options)
-        _check_result(self._result)
+        self._conclude = partial(run.conclude, _checked_objects(self._result))
         if run.is_complete:
             self.writes = run.writes(assumes_new=self._has_returned)
             self._has_returned = True
@@ -172,4 +181,5 @@ class Call:
         """Return the result of the call, which has ended, or raise its exception."""
         if self._error is not None:
             raise self._error
+        self._conclude()
         return self._result

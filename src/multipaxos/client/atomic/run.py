@@ -1,6 +1,7 @@
 """One run of an atomic function: what it has read, and what it would write."""
 
-from collections.abc import Iterable, Mapping
+from collections import ChainMap
+from collections.abc import Container, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -8,8 +9,11 @@ from typing import Any, NamedTuple, TypeAlias
 
 from typing_extensions import override
 
+from multipaxos.client.codecs.memory import Memory
+from multipaxos.client.codecs.objects import Contents, reachable
+from multipaxos.client.codecs.origins import Origin, parse, unwrapped
 from multipaxos.client.codecs.plain import Codec, Reading
-from multipaxos.client.codecs.unknown_fields import Origin, with_unknown_fields
+from multipaxos.client.codecs.unknown_fields import Writer
 
 Texts: TypeAlias = dict[str, str | None]
 """The JSON of some keys, with None for a key that does not exist."""
@@ -60,8 +64,6 @@ class Run:
         self.is_over = False
         self.is_complete = True
         """False once it has needed more than the snapshot has. It is then never committed."""
-        self.is_assignment = False
-        """True if it only performs an assignment that was made outside any atomic function."""
         self.keys: Texts = {}
         """The keys on which it depends, with their values in the snapshot."""
         self.prefixes: set[str] = set()
@@ -72,9 +74,31 @@ class Run:
         self._deleted: dict[str, None] = {}
         self._expiries: dict[str, str | None] = {}
         """The milliseconds after which keys shall expire; None for never."""
-        self._origins: dict[str, Origin | None] = {}
-        """The keys whose values it has read, each with the fields that their classes lack."""
+        self._readings: dict[str, Reading] = {}
+        self._replaced: dict[str, list[object]] = {}
+        """The objects that each key has had before its present one, since it was last deleted."""
+        self._origins: list[tuple[object, Origin, Memory]] = []
+        """The objects from values with unknown fields, each with the memory of its dict."""
+        self._writer: Writer | None = None
         self._has_returned = False
+
+    def adopt(self, copies: Mapping[int, object]) -> None:
+        """Let the *copies* of arguments stand for their originals, whose ids are the keys."""
+        for memory in memories_of(self.store):
+            for original, part in copies.items():
+                if origin := memory.origins.get(original):
+                    self._origins.append((part, origin, memory))
+
+    def conclude(self, returned: Container[int]) -> None:
+        """Tell the dicts that this run has taken effect, and which objects it has *returned*."""
+        for origin, parts in self._writer.new_parts if self._writer else ():
+            origin.parts = parts
+        for key in self._deleted:
+            for memory in memories_of(self.store):
+                memory.forgotten.pop(key, None)
+        for part, origin, memory in self._origins:
+            if id(part) in returned:
+                memory.remember([(part, origin)])
 
     def need(self, keys: Iterable[str]) -> None:
         """Depend on *keys*. Raises Restart unless all their values are known."""
@@ -94,7 +118,8 @@ class Run:
         if key not in self._held:
             reading = codec.read(key, self._text(key) or "")
             self._held[key] = _Held(reading.value, codec, reading)
-            self._origins[key] = reading.origin
+            self._readings[key] = reading
+            self._origins += [(part, origin, codec.memory) for part, origin in reading.origins]
         if self._held[key].codec.type != codec.type:
             raise TypeError(f"an atomic function cannot read {key!r} as two different types")
         return self._held[key].value
@@ -102,12 +127,15 @@ class Run:
     def assign(self, key: str, value: Any, codec: Codec) -> None:
         """Let *key* have *value*, as that will be at the end of the run."""
         self._begin_write(key)
+        if key in self._held:
+            self._replaced.setdefault(key, []).append(self._held[key].value)
         self._held[key] = _Held(value, codec)
 
     def delete(self, key: str) -> None:
         """Remove *key*."""
         self._begin_write(key)
         self._held.pop(key, None)
+        self._replaced.pop(key, None)
         self._deleted[key] = None
 
     def expire(self, key: str, milliseconds: str | None) -> None:
@@ -149,26 +177,57 @@ class Run:
 
     def _changed_texts(self, *, assumes_new: bool) -> dict[str, str]:
         """Return the JSON of each object that was assigned, or changed in place."""
-        texts = {}
+        texts, stored = {}, {}
         # A validator may read further keys meanwhile, and the run then depends on those too.
         for key, (value, codec, reading) in [*self._held.items()]:
             if reading is None or codec.has_changed(key, reading):
                 text = texts[key] = codec.encode(key, value)
                 may_have_fields = codec.type is not None and text.startswith(("{", "["))
-                if may_have_fields and key not in self._origins and key not in self._deleted:
+                if may_have_fields and key not in self._readings and key not in self._deleted:
                     self.is_complete &= self._depend_on(key) or assumes_new
-                    if (old := self._text(key)) is not None:
-                        self._origins[key] = codec.origin_of_replaced(
-                            key, old, value, may_be_copy=self.is_assignment
-                        )
-        origins = [one for one in self._origins.values() if texts and one and one.unknown_fields]
-        if not origins:
-            return texts
-        written = {key: (self._held[key].value, text) for key, text in texts.items()}
-        completed = with_unknown_fields(written, origins, self._deleted)
-        for key, text in completed.items():
-            self._held[key].codec.decode(key, text)  # Another class may forbid these fields.
-        return completed
+                    if (old := self._text(key)) and (origin := codec.origin_of(key, old)):
+                        stored[key] = origin
+        if self.is_complete and (stored or self._origins or memories_of(self.store)):
+            self._add_unknown_fields(texts, stored)
+        return texts
+
+    def _add_unknown_fields(self, texts: dict[str, str], stored: dict[str, Origin]) -> None:
+        """Complete *texts*. *stored* has the origins of values that are overwritten unread."""
+        # Two objects may have changed places although they differ only in their unknown fields.
+        moved = {
+            key: reading.dumped
+            for key, (_, _, reading) in self._held.items()
+            if key not in texts and reading and _has_other_objects(reading)
+        }
+        if not (texts or moved):
+            return
+        origins = self._known_origins()
+        self._writer = Writer(origins)
+        for key, text in (texts | moved).items():
+            value, codec, _ = self._held[key]
+            objects, _ = reachable(value)
+            if key not in self._readings and key not in self._deleted:
+                codec.memory.check_write(
+                    key, (objects[one] for one in objects if one not in origins)
+                )
+            replaced = (
+                origins.get(id(unwrapped(one))) for one in self._replaced.get(key, [])[::-1]
+            )
+            old = next(filter(None, replaced), stored.get(key))
+            involved = filter(None, [old, *map(origins.get, objects)])
+            if text.startswith(("{", "[")) and any(one.has_fields for one in involved):
+                completed = self._writer.complete(key, value, text, codec, old)
+                if key in texts or parse(completed) != parse(self._text(key) or ""):
+                    texts[key] = completed
+        self._writer.check_lists()
+
+    def _known_origins(self) -> Mapping[int, Origin]:
+        """Return the origin of each object that this run has read, or that a dict remembers."""
+        read = (reading.contents for reading in self._readings.values() if reading.contents)
+        origins = dict.fromkeys((id(part) for one in read for part in one.objects), Origin())
+        origins |= {id(part): origin for part, origin, _ in self._origins}
+        remembered = [memory.origins for memory in memories_of(self.store)]
+        return ChainMap(origins, *remembered) if remembered else origins
 
     def _depend_on(self, key: str) -> bool:
         """Note that the run depends on *key*; return whether its value is known."""
@@ -177,6 +236,19 @@ class Run:
 
     def _text(self, key: str) -> str | None:
         return self._earlier.get(key, self.keys[key])
+
+
+def _has_other_objects(reading: Reading) -> bool:
+    """Tell whether an object in a value has been moved or replaced since the value was read."""
+    if not (reading.contents and reading.contents.objects):
+        return False
+    return [*map(id, reading.contents.objects)] != [*map(id, Contents(reading.value).objects)]
+
+
+def memories_of(store: Any) -> list[Memory]:
+    """Return the memories of those dicts of *store* that have handed out unknown fields."""
+    references = store._memories.copy()  # noqa: SLF001 - part of the store
+    return [memory for reference in references if (memory := reference())]
 
 
 CURRENT: ContextVar[Run | None] = ContextVar("multipaxos_run", default=None)

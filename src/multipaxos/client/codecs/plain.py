@@ -2,9 +2,12 @@
 
 import json
 import warnings
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from multipaxos.client.codecs.unknown_fields import Origin
+from multipaxos.client.codecs.memory import Memory
+from multipaxos.client.codecs.objects import Contents
+from multipaxos.client.codecs.origins import Origin
 
 
 def from_json(key: str, text: str) -> Any:
@@ -21,16 +24,24 @@ class Reading(NamedTuple):
     value: Any
     dumped: str
     """Its JSON right after it was read, with any new defaults."""
-    contents: object = None
+    contents: Contents | None = None
     """Its fields at that moment, including those that JSON does not show."""
-    origin: Origin | None = None
-    """Set if the stored JSON may have fields that the value lacks."""
+    origins: Sequence[tuple[object, Origin]] = ()
+    """Its objects with their origins, if the stored JSON has unknown fields."""
 
 
 class Codec:
     """The codec of a dict without a type. Each *key* below is the key of the stored value."""
 
     type: object = None
+
+    def __init__(self, memory: Memory | None = None) -> None:
+        """Note in *memory* what is handed out."""
+        self.memory = memory or Memory(set())
+
+    def dump(self, value: Any) -> str:
+        """Return *value* as JSON, without any check."""
+        return json.dumps(value)
 
     def decode(self, key: str, text: str) -> Any:
         """Return the value that is stored as *text*. Raises ValueError."""
@@ -69,12 +80,5 @@ class Codec:
                     parts += part
         return text
 
-    def origin_of_replaced(
-        self, key: str, text: str, value: Any, *, may_be_copy: bool
-    ) -> Origin | None:
-        """
-        Return the origin of the stored *text*, which *value* replaces, if it has unknown fields.
-
-        Raises ValueError if it has any and *value* may be unrelated to it. *value* is related if it
-        was read from that key, or if it *may_be_copy* of a value that was.
-        """
+    def origin_of(self, key: str, text: str) -> Origin | None:
+        """Return the origin of the value that is stored as *text*, if it has unknown fields."""

@@ -1,0 +1,188 @@
+"""Random programs of old code, on values in which each unknown field names its owner."""
+
+import json
+from collections.abc import Iterator
+from copy import copy
+from dataclasses import dataclass
+from itertools import count
+from random import Random
+from typing import Any, TypedDict
+
+import msgspec
+import pydantic
+import pytest
+
+from multipaxos import ReplicatedDict, Value
+
+KEYS = ("a/1", "a/2", "b/1")
+
+
+@dataclass
+class New:
+    """The new code's class. The old classes below lack *owner*."""
+
+    size: int
+    named: dict[str, "New"]
+    listed: list["New"]
+    owner: int | msgspec.UnsetType = msgspec.UNSET
+
+
+@dataclass
+class Plain:
+    """A dataclass."""
+
+    size: int
+    named: dict[str, "Plain"]
+    listed: list["Plain"]
+
+
+@dataclass(frozen=True, slots=True)
+class Slotted:
+    """A dataclass without weak references."""
+
+    size: int
+    named: dict[str, "Slotted"]
+    listed: list["Slotted"]
+
+
+class Struct(msgspec.Struct):
+    """A struct."""
+
+    size: int
+    named: dict[str, "Struct"]
+    listed: list["Struct"]
+
+
+class Model(pydantic.BaseModel):
+    """A model."""
+
+    size: int
+    named: dict[str, "Model"]
+    listed: list["Model"]
+
+
+class Row(TypedDict):
+    """A typed dict."""
+
+    size: int
+    named: dict[str, "Row"]
+    listed: list["Row"]
+
+
+def get(value: Any, name: str) -> Any:
+    """Return a field of any of these classes."""
+    return value[name] if isinstance(value, dict) else getattr(value, name)
+
+
+def family(value: Any) -> Iterator[Any]:
+    """Yield *value* and all records in it."""
+    yield value
+    for part in (*get(value, "named").values(), *get(value, "listed")):
+        yield from family(part)
+
+
+def random_value(rng: Random, owners: Iterator[int], depth: int) -> New:
+    """Return a value in which many records differ only in their owners, and some have none."""
+    parts = [random_value(rng, owners, depth - 1) for _ in range(rng.randint(1, 4) * bool(depth))]
+    owner = next(owners) if depth == 2 or rng.random() < 0.7 else msgspec.UNSET
+    return New(rng.randrange(2), dict(zip("x", parts, strict=False)), parts[1:], owner)
+
+
+class Program:
+    """Changes the *values* that were read from *stored*, and predicts the result by the rules."""
+
+    def __init__(self, values: dict[str, Any], stored: dict[str, New]) -> None:
+        self.values = values
+        self.read = [part for key in KEYS for part in family(values[key])]
+        sources = [part for key in KEYS for part in family(stored[key])]
+        self.sources = dict(zip(map(id, self.read), sources, strict=True))
+        self.containers = {
+            id(get(part, name)): getattr(source, name)
+            for part, source in zip(self.read, sources, strict=True)
+            for name in ("named", "listed")
+        }
+        self.at_risk: set[object] = set()
+        """The owners in lists that have got a new element."""
+
+    def step(self, rng: Random, kind: Any) -> None:
+        """Move, copy, add or remove something."""
+        parts = [part for value in self.values.values() for part in family(value)]
+        target, other = rng.choice(parts), rng.choice(parts)
+        named, listed = get(target, "named"), get(target, "listed")
+        fresh = kind(size=rng.randrange(2), named={}, listed=[])
+        is_cycle = any(get(part, "named") is named for part in family(other))
+        other = fresh if is_cycle else rng.choice([other, other, copy(other), fresh])
+        first, second = rng.sample(KEYS, 2)
+        match rng.randrange(8):
+            case 0:
+                self.values[first], self.values[second] = self.values[second], self.values[first]
+            case 1:
+                self.values[first] = other
+            case 2:
+                named[rng.choice("xy")] = other
+            case 3:
+                named.update({name: copy(part) for name, part in named.items()})
+            case 4:
+                listed.insert(rng.randint(0, len(listed)), other)
+            case 5:
+                rng.shuffle(listed)
+            case 6:
+                del listed[:1]
+            case _:
+                listed[-1:] = map(copy, listed[-1:])
+
+    def expected(self, value: Any, replaced: New | None) -> New:
+        """Return what the new code must read where *value* takes the place of *replaced*."""
+        source = self.sources.get(id(value)) or replaced or New(0, {}, [])
+        named, listed = get(value, "named"), get(value, "listed")
+        places = self.containers.get(id(named), source.named)
+        if any(id(part) not in self.sources for part in listed):
+            before = self.containers.get(id(listed), source.listed)
+            self.at_risk |= {one.owner for part in before for one in family(part)}
+        return New(
+            get(value, "size"),
+            {name: self.expected(part, places.get(name)) for name, part in named.items()},
+            [self.expected(part, None) for part in listed],
+            source.owner,
+        )
+
+
+def check_program(store: Value, kind: Any, seed: int, way: str) -> bool:
+    """Run one program, and check its result; return whether it has written."""
+    rng, owners = Random(seed), count()
+    stored = {key: random_value(rng, owners, 2) for key in KEYS}
+    store.set_many({key: json.dumps(msgspec.to_builtins(stored[key])) for key in KEYS})
+    dicts = {prefix: ReplicatedDict(store, prefix, type=kind) for prefix in ("a", "b", "")}
+    expected, lost = {}, set()
+
+    def change() -> dict[str, Any]:
+        program = Program({key: dicts[key[0]][key[1:]] for key in KEYS}, stored)
+        steps = Random(seed)
+        for _ in range(steps.randint(1, 6)):
+            program.step(steps, kind)
+        expected.update({key: program.expected(program.values[key], stored[key]) for key in KEYS})
+        kept = {part.owner for value in expected.values() for part in family(value)}
+        lost.update(program.at_risk - kept - {msgspec.UNSET})
+        return program.values
+
+    write = dicts[""].update
+    ways = {
+        "inside": store.atomic(lambda: write(change())),
+        "outside": lambda: write(change()),
+        "argument": lambda: store.atomic(write)(change()),
+    }
+    try:
+        ways[way]()
+    except ValueError:
+        assert lost, seed
+    assert ReplicatedDict(store, "", type=New).copy() == (stored if lost else expected), seed
+    return not lost
+
+
+@pytest.mark.parametrize("way", ["inside", "outside", "argument"])
+@pytest.mark.parametrize("kind", [Plain, Slotted, Struct, Model, Row])
+def test_each_field_is_where_the_rules_put_it(store: Value, kind: Any, way: str) -> None:
+    """A write raises exactly if it would lose the field of an element that may still be there."""
+    have_written = [check_program(store, kind, seed, way) for seed in range(60)]
+
+    assert 30 < sum(have_written) < 60
