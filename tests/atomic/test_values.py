@@ -1,9 +1,11 @@
 """What a typed dict checks in its values: that they come back, and pydantic's rules."""
 
+import json
 import warnings
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Annotated, Any, Generic, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 
 import attrs
@@ -11,6 +13,7 @@ import msgspec
 import pydantic
 import pytest
 from pydantic import AliasChoices, AliasPath, BaseModel, Field, PrivateAttr, SecretStr
+from tests.atomic.ordinary_types import TYPES, Derived, Photo, Private
 
 from multipaxos import ReplicatedDict, Value
 
@@ -131,6 +134,45 @@ def test_a_lazy_field_is_never_stored_empty(store: Value) -> None:
     assert [*boxes["k"].item] == [1, 2]
 
 
+@pytest.mark.parametrize("kind, name", [(Private, "_tries"), (Derived, "total"), (Derived, "note")])
+def test_a_lost_attribute_gets_a_warning(store: Value, kind: Any, name: str) -> None:
+    """JSON shows neither a private attribute nor any other that is no field."""
+    values = ReplicatedDict(store, type=list[kind])
+    values["k"] = [value := kind(sizes=[1])]
+
+    with pytest.warns(UserWarning, match="is lost"):
+        store.atomic(lambda: setattr(values["k"][0], name, 7))()
+    setattr(value, name, 7)
+    with pytest.warns(UserWarning, match="another value"):
+        values["k"] = [value]
+
+
+def test_a_cached_property_gets_no_warning(store: Value) -> None:
+    """It can be computed again."""
+    values = ReplicatedDict(store, type=Derived)
+
+    with warnings.catch_warnings(action="error"):
+        values["k"] = Derived([1, 2])
+        assert store.atomic(lambda: values["k"].largest)() == 2
+
+
+PINNED = json.loads(Path(__file__).with_name("ordinary_types.json").read_bytes())
+"""The JSON of each value that came back unchanged in release 0.9.0 or 0.10.0."""
+
+
+@pytest.mark.parametrize("name", PINNED)
+def test_an_ordinary_type_keeps_its_json(store: Value, name: str) -> None:
+    """Earlier releases write the same text, so each release reads what the others have written."""
+    kind, value = TYPES[name]
+    values = ReplicatedDict(store, "", type=kind)
+
+    with warnings.catch_warnings(action="error"):
+        values["k"] = value
+
+        assert store.get("k") == PINNED[name]
+        assert values["k"] == store.atomic(values.get)("k") == value
+
+
 # -- pydantic's rules ------------------------------------------------------------------------------
 
 Count = Annotated[int, Field(ge=0)]
@@ -205,6 +247,10 @@ class Tree:
         (tuple[Count, ...], "[1,2,7]"),
         (set[Count] | str, "[7]"),
         (Pieces, "7"),
+        (Photo, '{"pixels":"/w==","width":7}'),
+        (tuple[Photo, Count], '[{"pixels":"/w=="},7]'),
+        (Annotated[list[Row], Field(min_length=1)], '[{"count":7}]'),
+        (Annotated[int, Field(ge=0), pydantic.BeforeValidator(str.strip)], "7"),
         (Row | None, '{"count":7}'),
         (Pair, '["",7]'),
         (Record, '{"COUNT":7}'),
