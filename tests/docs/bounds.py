@@ -103,8 +103,8 @@ BOUNDS: Mapping[str, Sequence[str]] = {
             "after decompression."
         ),
         (
-            "The objects with [unknown fields](clients.md#unknown-fields) that a typed dict "
-            "remembers: at least <client.codecs.memory.HANDED_OUT_MAX>."
+            "The objects with [unknown fields](reference/clients.md#unknown-fields) that a typed "
+            "dict remembers: at least <client.codecs.memory.HANDED_OUT_MAX>."
         ),
     ],
     "Client and metrics ports": [
