@@ -20,6 +20,7 @@ from multipaxos.joining.directory import (
 from multipaxos.joining.entries import Entry, listed
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.node.status import WAITS_TO_BE_ADDED
+from multipaxos.runtime.operations.restore import beginning_path
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.server import Server
 
@@ -68,6 +69,7 @@ class StatusReporter:
             server.replica.memoryless
             and self._entries == (self._own,)
             and not self._own.is_loopback
+            and not beginning_path(self._directory, self._own.uid).exists()
         ):
             text = (
                 f"founds a new cluster, with {self._own} as its only voter. If other replicas do "
