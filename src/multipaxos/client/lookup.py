@@ -56,6 +56,11 @@ class Host:
         seconds = max(0.0, self.asked_at + ANSWER_SECONDS - boot_seconds())
         return self._lookup, seconds if self._known else inf
 
+    @property
+    def is_known(self) -> bool:
+        """Whether any lookup has found an address."""
+        return bool(self._known)
+
     def addresses(self) -> list[str]:
         """Return the addresses of the newest answer. If there never was any, raise the reason."""
         if not self._known:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 from multipaxos.client import Client, ClientError, Identity
 from multipaxos.client.blocking import Connect
+from multipaxos.client.lookup import host_named
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import SERVERS_MAX
 from multipaxos.joining.directory import read_status
@@ -108,5 +109,6 @@ def _ask(connect: Connect, seconds: float, entry: Entry) -> Answer:
             status = client.status(timeout_seconds=seconds)
             hears = client.voters_heard(timeout_seconds=seconds) if status["members"] else ()
     except ClientError as error:
-        return Answer({}, failure=str(error))
+        hint = "" if host_named(entry.host).is_known else f" (DNS gave no address for {entry.host})"
+        return Answer({}, failure=f"{error}{hint}")
     return Answer(status, hears)
