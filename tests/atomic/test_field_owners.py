@@ -3,7 +3,7 @@
 import json
 from collections.abc import Iterator
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 from random import Random
 from typing import Any, TypedDict
@@ -131,18 +131,25 @@ class Program:
             case _:
                 listed[-1:] = map(copy, listed[-1:])
 
-    def expected(self, value: Any, replaced: New | None) -> New:
+    def expected_at(self, key: str, replaced: New) -> New:
+        """Return what the new code must read at *key*."""
+        sources = (self.sources.get(id(part)) for part in family(self.values[key]))
+        taken = {source.owner for source in sources if source} - {msgspec.UNSET}
+        return self.expected(self.values[key], replaced, taken)
+
+    def expected(self, value: Any, replaced: New | None, taken: set[Any]) -> New:
         """Return what the new code must read where *value* takes the place of *replaced*."""
         source = self.sources.get(id(value)) or replaced or New(0, {}, [])
         named, listed = get(value, "named"), get(value, "listed")
         places = self.containers.get(id(named), source.named)
+        places = {name: old for name, old in places.items() if old.owner not in taken}
         if any(id(part) not in self.sources for part in listed):
             before = self.containers.get(id(listed), source.listed)
             self.at_risk |= {one.owner for part in before for one in family(part)}
         return New(
             get(value, "size"),
-            {name: self.expected(part, places.get(name)) for name, part in named.items()},
-            [self.expected(part, None) for part in listed],
+            {name: self.expected(part, places.get(name), taken) for name, part in named.items()},
+            [self.expected(part, None, taken) for part in listed],
             source.owner,
         )
 
@@ -160,7 +167,7 @@ def check_program(store: Value, kind: Any, seed: int, way: str) -> bool:
         steps = Random(seed)
         for _ in range(steps.randint(1, 6)):
             program.step(steps, kind)
-        expected.update({key: program.expected(program.values[key], stored[key]) for key in KEYS})
+        expected.update({key: program.expected_at(key, stored[key]) for key in KEYS})
         kept = {part.owner for value in expected.values() for part in family(value)}
         lost.update(program.at_risk - kept - {msgspec.UNSET})
         return program.values
@@ -186,3 +193,44 @@ def test_each_field_is_where_the_rules_put_it(store: Value, kind: Any, way: str)
     have_written = [check_program(store, kind, seed, way) for seed in range(60)]
 
     assert 30 < sum(have_written) < 60
+
+
+def rebuilt(value: Any, **named: Any) -> Any:
+    """Return a copy of *value* with other *named* parts, as a frozen class is changed."""
+    return type(value)(size=get(value, "size"), named=named, listed=[])
+
+
+def assign_at_random(values: Any, seed: int, copy_of: Any) -> None:
+    """Make several assignments, each of which reads what the earlier ones have left."""
+    rng = Random(seed)
+    for _ in range(8):
+        first, second = rng.sample(KEYS, 2)
+        one, other = values[first], values[second]
+        part, other_part = get(one, "named")["x"], get(other, "named")["x"]
+        match rng.randrange(4):
+            case 0:
+                values[first] = copy_of(one, x=copy_of(part))
+            case 1:
+                values[first], values[second] = other, one
+            case 2:
+                values[first], values[second] = copy_of(one, x=other_part), copy_of(other, x=part)
+            case _:
+                values["spare"] = values.pop(first)
+                values[first] = values.pop("spare")
+
+
+@pytest.mark.parametrize("is_atomic", [True, False])
+@pytest.mark.parametrize("kind", [Plain, Slotted, Struct, Model, Row])
+def test_a_copy_inherits_where_it_is_assigned(store: Value, kind: Any, *, is_atomic: bool) -> None:
+    """Old code leaves the same values as new code, whose copies have all fields."""
+    old, new = (ReplicatedDict(store, "", type=one) for one in (kind, New))
+    for seed in range(10):
+        expected = {
+            key: New(0, {"x": New(0, {}, [], -at)}, [], at) for at, key in enumerate(KEYS, 1)
+        }
+        new.update(expected)
+        assign_at_random(expected, seed, lambda value, **parts: replace(value, named={**parts}))
+
+        (store.atomic(assign_at_random) if is_atomic else assign_at_random)(old, seed, rebuilt)
+
+        assert new.copy() == expected, seed

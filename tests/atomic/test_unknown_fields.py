@@ -3,6 +3,7 @@
 import gc
 import json
 import sys
+import tracemalloc
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -17,7 +18,6 @@ import pytest
 from tests.atomic.world import Store, run
 
 from multipaxos import ReplicatedDict, Value
-from multipaxos.client.codecs.memory import HANDED_OUT_MAX
 
 
 @dataclass
@@ -244,39 +244,180 @@ def test_fields_follow_a_result_into_the_next_call() -> None:
 
 
 def test_the_reads_of_other_threads_change_nothing(store: Value) -> None:
-    """An object that allows weak references is remembered beyond the limit."""
-    lines = ReplicatedDict(store, "", type=list[Line])
-    store.set("17", json.dumps([LAMP]))
-    mine = lines["17"]
-    store.set("17", json.dumps([DESK] * 1000))
-
-    with ThreadPoolExecutor(4) as threads:
-        assert all(threads.map(lines.get, ["17"] * (3 * HANDED_OUT_MAX // 1000)))
-    lines["17"] = mine
-    gc.collect()
-
-    assert stored(store) == [LAMP]
-    assert len(lines._codec.memory.origins) < 2 * HANDED_OUT_MAX  # noqa: SLF001 - its size
-
-
-def test_a_forgotten_object_cannot_be_written_to_its_key(store: Value) -> None:
-    """An object that is read again can be written, and so can any object after a deletion."""
+    """That holds however many objects they keep, even without weak references."""
     lines = ReplicatedDict(store, "", type=dict[int, LineStruct])
     store.set("17", json.dumps({1: LAMP}))
-    store.set("many", json.dumps(dict.fromkeys(range(HANDED_OUT_MAX // 10), DESK)))
-    first = lines["17"]
+    mine = lines["17"][1]
+    store.set("17", json.dumps(dict.fromkeys(range(1000), DESK)))
 
-    assert all(map(lines.get, ["many"] * 10))
-    lines["18"] = first
-    assert all(map(lines.get, ["many"] * 11))
-    with pytest.raises(ValueError, match=r"'17' might drop.*one atomic function"):
-        lines["17"] = first
-    lines["17"] = lines["17"]
-    store.atomic(lambda: lines.update({"17": deepcopy(lines["17"])}))()
+    with ThreadPoolExecutor(4) as threads:
+        theirs = [*threads.map(lines.__getitem__, ["17"] * 25)]
+    lines["17"] = {1: mine, 2: deepcopy(lines["17"][2])}
+    lines["18"] = {number: one[0] for number, one in enumerate(theirs)}
 
-    assert stored(store) == stored(store, "18") == {"1": LAMP}
-    del lines["17"]
-    lines["17"] = first
+    assert stored(store) == {"1": LAMP, "2": DESK}
+    assert [*stored(store, "18").values()] == [DESK] * 25
+
+
+def test_an_object_outlives_its_dict(store: Value, orders: Any) -> None:
+    """A program may create a dict for each read."""
+    order = ReplicatedDict(store, "", type=Order)["17"]
+    gc.collect()
+
+    orders["18"] = order
+
+    assert stored(store, "18") == ORDER
+
+
+class LinkedOrder(Order):
+    """An order whose lines refer back to it."""
+
+    def __post_init__(self) -> None:
+        for line in self.lines:
+            vars(line)["order"] = self
+
+
+@pytest.mark.parametrize("is_atomic", [True, False])
+@pytest.mark.parametrize("kind", [Order, OrderModel, OrderStruct, LinkedOrder])
+def test_discarded_values_are_freed(store: Value, kind: Any, *, is_atomic: bool) -> None:
+    """A value that is still in use keeps its fields meanwhile."""
+    orders = ReplicatedDict(store, "", type=kind)
+    large = ORDER | {"lines": [LAMP | {"article": "x" * 100_000}]}
+    store.set("17", json.dumps(large))
+    read = store.atomic(orders.__getitem__) if is_atomic else orders.__getitem__
+    kept = read("17")
+
+    tracemalloc.start()
+    try:
+        for _ in range(40):
+            read("17")
+        gc.collect()
+        retained_bytes, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    orders["18"] = kept
+
+    assert retained_bytes < 2_000_000
+    assert stored(store, "18") == large
+
+
+def test_nothing_inherits_from_an_object_that_has_moved(store: Value, orders: Any) -> None:
+    """The pen is still in the order, so the copy of the desk is not wrapped."""
+    order = orders["17"]
+    order.lines.append(order.gift)
+    order.gift = replace(order.lines[1])
+
+    orders["17"] = order
+
+    assert stored(store)["gift"] == {"article": "desk", "count": 1}
+
+
+def test_one_new_object_inherits_at_each_key_separately(store: Value) -> None:
+    """A constant carries no fields from one key to the next."""
+    lines, new = ReplicatedDict(store, "", type=Line), Line("new")
+    store.set_many({"1": json.dumps(LAMP), "2": json.dumps(DESK)})
+
+    lines["1"] = new
+    store.atomic(lambda: lines.update({"1": new, "2": new}) or lines["1"])()
+
+    assert [stored(store, key)["colour"] for key in "12"] == ["red", "oak"]
+
+
+def test_an_element_that_was_written_is_no_longer_new(store: Value, orders: Any) -> None:
+    """So it cannot be a copy of an element that is removed later."""
+    order = orders["17"]
+    order.lines.append(Line("new"))
+    orders["17"] = order
+
+    del order.lines[0]
+    orders["17"] = order
+
+    assert stored(store)["lines"] == [DESK, NEW]
+
+
+@pytest.mark.parametrize("is_atomic", [True, False])
+def test_a_deletion_lets_an_element_be_replaced(
+    store: Value, orders: Any, *, is_atomic: bool
+) -> None:
+    """The other elements keep their fields."""
+
+    def change() -> None:
+        order = orders.pop("17")
+        order.lines[0] = Line("new")
+        orders["17"] = order
+
+    (store.atomic(change) if is_atomic else change)()
+
+    assert stored(store)["lines"] == [NEW, DESK]
+
+
+class Tidy(pydantic.BaseModel, str_strip_whitespace=True):
+    """A line that decoding normalises, and migrates from an older name."""
+
+    article: str
+    count: int = 1
+
+    @pydantic.model_validator(mode="before")
+    @classmethod
+    def _migrate(cls, raw: Any) -> Any:
+        if "item" in raw:
+            raw["article"] = raw.pop("item")
+        return raw
+
+
+Lower = Annotated[str, pydantic.AfterValidator(str.lower)]
+PADDED = [LAMP | {"article": "lamp "}, DESK]
+RENAMED = [{"item": "lamp", "colour": "red"}, {"item": "desk", "colour": "oak"}]
+
+
+@pytest.mark.parametrize(
+    "kind, before, after",
+    [
+        (list[Tidy], PADDED, [LAMP, DESK]),
+        (list[Tidy], RENAMED, [LAMP, DESK]),
+        (list[list[Tidy]], [PADDED, RENAMED[::-1]], [[LAMP, DESK], [DESK, LAMP]]),
+        (tuple[int, Tidy], [7, PADDED[0]], [7, LAMP]),
+        (dict[Lower, Tidy], {"A": NEW}, {"a": NEW}),
+        (
+            dict[Lower, Tidy],
+            {"A": PADDED[0], "b": PEN, "C": DESK},
+            {"a": LAMP, "b": PEN, "c": DESK},
+        ),
+    ],
+)
+def test_decoding_may_normalise_and_migrate(
+    store: Value, kind: Any, before: Any, after: Any
+) -> None:
+    """What a validator has consumed is no unknown field."""
+    values = ReplicatedDict(store, "", type=kind)
+    store.set("17", json.dumps(before))
+
+    values["17"] = values["17"]
+
+    assert stored(store) == after
+
+
+@pytest.mark.parametrize(
+    "kind, change, before",
+    [
+        (list[Tidy], lambda lines: sorted(lines, key=str), RENAMED),
+        (
+            dict[Lower, Tidy],
+            lambda lines: dict(sorted(lines.items())),
+            {"B": RENAMED[0], "A": RENAMED[1]},
+        ),
+        (dict[Lower, Tidy], lambda lines: lines, {"a": LAMP, "A": DESK}),
+    ],
+)
+def test_changed_elements_out_of_order_are_refused(
+    store: Value, kind: Any, change: Any, before: Any
+) -> None:
+    """Neither their positions nor their contents show whose field is whose."""
+    values = ReplicatedDict(store, "", type=Annotated[kind, pydantic.AfterValidator(change)])
+    store.set("17", json.dumps(before))
+
+    with pytest.raises(ValueError, match=r"colour.*unclear"):
+        values["17"] = values["17"]
 
 
 @pytest.mark.parametrize("is_atomic", [True, False])
@@ -317,7 +458,7 @@ def test_a_field_that_would_change_the_value_is_left_out(
 ) -> None:
     """Other fields stay."""
     users = ReplicatedDict(store, "", type=list[User])
-    store.set("17", json.dumps([{"is_admin": True, "age": age} for age in (1, 2)]))
+    store.set("17", json.dumps([{"role": "admin", "is_admin": True, "age": age} for age in (1, 2)]))
 
     store.atomic(lambda: setattr(users["17"][0], "role", role))()
 
@@ -429,6 +570,8 @@ def test_elements_that_cannot_be_followed_are_refused(store: Value, kind: Any, s
         (list[Seat], lambda seats: seats[::-1]),
         (set[Seat], lambda seats: {*seats, Seat(-1)}),
         (dict[int, Seat], deepcopy),
+        (dict[Annotated[str, pydantic.AfterValidator(lambda key: key.zfill(9))], Seat], deepcopy),
+        (list[User], lambda users: users[::-1]),
         (dict[int, User], lambda users: {number: User() for number in users}),
     ],
 )

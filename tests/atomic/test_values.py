@@ -1,6 +1,8 @@
 """What a typed dict checks in its values: that they come back, and pydantic's rules."""
 
 import json
+import threading
+import time
 import warnings
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -145,6 +147,23 @@ def test_a_lost_attribute_gets_a_warning(store: Value, kind: Any, name: str) -> 
     setattr(value, name, 7)
     with pytest.warns(UserWarning, match="another value"):
         values["k"] = [value]
+
+
+def test_an_attribute_that_each_object_makes_anew_gets_no_warning(store: Value) -> None:
+    """A change to another attribute still does."""
+
+    class Stamped(pydantic.BaseModel):
+        _made: int = pydantic.PrivateAttr(default_factory=time.perf_counter_ns)
+        _lock: Any = pydantic.PrivateAttr(default_factory=threading.Lock)
+        _note: str = ""
+
+    values = ReplicatedDict(store, type=Stamped)
+
+    with warnings.catch_warnings(action="error"):
+        values["k"] = value = Stamped()
+    value._note = "lost"  # noqa: SLF001 - the subject of the test
+    with pytest.warns(UserWarning, match="another value"):
+        values["k"] = value
 
 
 def test_a_cached_property_gets_no_warning(store: Value) -> None:

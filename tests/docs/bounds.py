@@ -104,7 +104,9 @@ BOUNDS: Mapping[str, Sequence[str]] = {
         ),
         (
             "The objects with [unknown fields](reference/clients.md#unknown-fields) that a typed "
-            "dict remembers: at least <client.codecs.memory.HANDED_OUT_MAX>."
+            "dict remembers: all that are still in use. It frees the others after reading about "
+            "<client.codecs.memory.SWEEP_BYTES_MIN> more bytes of such values, or more if many are "
+            "in use."
         ),
     ],
     "Client and metrics ports": [

@@ -15,9 +15,10 @@ from typing import Any, Generic, overload
 from typing_extensions import TypeVar, override
 
 from multipaxos.client.atomic.requests import CLAIM_SUFFIX
-from multipaxos.client.atomic.run import Run, current_run, memories_of
+from multipaxos.client.atomic.run import Run, current_run
 from multipaxos.client.calls import milliseconds
-from multipaxos.client.codecs.memory import Memory
+from multipaxos.client.codecs.memory import MEMORY
+from multipaxos.client.codecs.objects import reachable
 from multipaxos.client.codecs.plain import Codec
 from multipaxos.client.codecs.typed import TypedCodec
 from multipaxos.client.methods import AsyncMethods, BlockingMethods
@@ -79,8 +80,7 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
             )
         self.store: Any = store
         self.prefix = prefix
-        memory = Memory(store._memories)  # noqa: SLF001 - part of the store
-        self._codec = Codec(memory) if type is None else TypedCodec(type, memory)
+        self._codec = Codec() if type is None else TypedCodec(type)
 
     @override
     def __getitem__(self, key: str) -> V:
@@ -105,8 +105,6 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
     @override
     def __delitem__(self, key: str) -> None:
         stored, run = self._stored(key), self._run()
-        if run is None:
-            self._codec.memory.forgotten.pop(stored, None)
         if run and run.has(stored):
             run.delete(stored)
         elif run or not self.store.delete(stored):
@@ -200,8 +198,8 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         """Set *key* unless it exists, in one step; return its value."""
         if self._run():
             return super().setdefault(key, default)
-        if self._needs_function() and memories_of(self.store):
-            # The default may have been read, with unknown fields.
+        if self._needs_function() and any(one in MEMORY.entries for one in reachable(default)[0]):
+            # The default was read from a value with unknown fields.
             value: V = self.store.atomic(self.setdefault)(key, default)
             return value
         text = self._codec.encode(self._writable(key), default)
@@ -240,7 +238,6 @@ class ReplicatedDict(MutableMapping[str, V], Generic[V]):
         if self._run():
             raise TypeError("an atomic function cannot clear a dict: use store.delete_prefix")
         self.store.delete_prefix(self.prefix)
-        self._codec.memory.forgotten.clear()
 
     def _run(self) -> Run | None:
         """Return the run of the atomic function that the caller is in, if any."""

@@ -14,7 +14,6 @@ from itertools import chain, starmap
 from math import inf
 from types import NoneType
 from typing import Any, AnyStr, ParamSpec, TypeVar
-from weakref import ref
 
 from typing_extensions import override
 
@@ -42,7 +41,6 @@ from multipaxos.client.calls import (
     result_of,
     stamping,
 )
-from multipaxos.client.codecs.memory import Memory
 from multipaxos.client.member_list import Member, MemberList, with_members
 from multipaxos.client.reconfiguration import Reconfiguration
 from multipaxos.client.shell import blocking, finish
@@ -86,11 +84,6 @@ class Store(ABC):
     @abstractmethod
     def _new_runner(self) -> Runner:
         """Return a runner of atomic functions that suits this kind of store."""
-
-    @cached_property
-    def _memories(self) -> set[ref[Memory]]:
-        """The memories of this store's dicts, so that an object can move between the dicts."""
-        return set()
 
     @cached_property
     def _runner(self) -> Runner:

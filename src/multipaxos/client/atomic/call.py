@@ -11,7 +11,8 @@ from io import IOBase
 from types import CoroutineType
 from typing import Any
 
-from multipaxos.client.atomic.run import CURRENT, Run, Texts, Write, memories_of
+from multipaxos.client.atomic.run import CURRENT, Run, Texts, Write
+from multipaxos.client.codecs.memory import MEMORY
 from multipaxos.client.codecs.objects import SCALARS, reachable
 from multipaxos.client.errors import NotReachableError, RefusedError, UnknownOutcomeError
 
@@ -25,7 +26,7 @@ LOSSES_TO_CLAIM_ALL = 6
 """After this many lost races, it claims all keys that it reads."""
 
 
-def copier_of(arguments: list[Any], store: object) -> Callable[[Run], list[Any]]:
+def copier_of(arguments: list[Any]) -> Callable[[Run], list[Any]]:
     """Return a function that copies the data in *arguments*, so that a run may change it."""
     if SCALARS.issuperset(map(type, arguments)):
         return lambda _: arguments
@@ -33,7 +34,7 @@ def copier_of(arguments: list[Any], store: object) -> Callable[[Run], list[Any]]
     shared = {id(part): part for part in foreign}
     if any(isinstance(part, Iterator) for part in shared.values()):
         raise TypeError("an atomic function runs several times: pass it a list, not an iterator")
-    was_read = any(one in memory.origins for memory in memories_of(store) for one in objects)
+    was_read = any(one in MEMORY.entries for one in objects)
     if not (shared or was_read):
         with suppress(Exception):  # A local class cannot be pickled, for example.
             pickled = pickle.dumps(arguments)  # Much quicker than deepcopy.
@@ -48,7 +49,7 @@ def _copy_of(arguments: list[Any], shared: dict[int, object], run: Run) -> list[
     except Exception as error:
         said = f"an atomic function runs several times, but its arguments cannot be copied: {error}"
         raise TypeError(said) from error
-    run.adopt(copies)
+    run.ledger.adopt(copies)
     return arguments
 
 

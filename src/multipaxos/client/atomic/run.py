@@ -1,6 +1,5 @@
 """One run of an atomic function: what it has read, and what it would write."""
 
-from collections import ChainMap
 from collections.abc import Container, Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -9,11 +8,11 @@ from typing import Any, NamedTuple, TypeAlias
 
 from typing_extensions import override
 
-from multipaxos.client.codecs.memory import Memory
-from multipaxos.client.codecs.objects import Contents, reachable
+from multipaxos.client.codecs.memory import MEMORY
+from multipaxos.client.codecs.objects import SCALARS, Contents
 from multipaxos.client.codecs.origins import Origin, parse, unwrapped
 from multipaxos.client.codecs.plain import Codec, Reading
-from multipaxos.client.codecs.unknown_fields import Writer
+from multipaxos.client.codecs.unknown_fields import NO_FIELDS, Ledger, Writer, check_lists
 
 Texts: TypeAlias = dict[str, str | None]
 """The JSON of some keys, with None for a key that does not exist."""
@@ -74,31 +73,22 @@ class Run:
         self._deleted: dict[str, None] = {}
         self._expiries: dict[str, str | None] = {}
         """The milliseconds after which keys shall expire; None for never."""
-        self._readings: dict[str, Reading] = {}
-        self._replaced: dict[str, list[object]] = {}
-        """The objects that each key has had before its present one, since it was last deleted."""
-        self._origins: list[tuple[object, Origin, Memory]] = []
-        """The objects from values with unknown fields, each with the memory of its dict."""
-        self._writer: Writer | None = None
+        self.ledger = Ledger()
+        self._places: dict[str, Origin] = {}
+        """The origin of the last object at each key that was not new. A new object inherits it."""
+        self._lacks_overwritten = False
+        """Whether it overwrites a value that may have unknown fields, and was not read."""
+        self._writers: list[Writer] = []
         self._has_returned = False
 
-    def adopt(self, copies: Mapping[int, object]) -> None:
-        """Let the *copies* of arguments stand for their originals, whose ids are the keys."""
-        for memory in memories_of(self.store):
-            for original, part in copies.items():
-                if origin := memory.origins.get(original):
-                    self._origins.append((part, origin, memory))
-
     def conclude(self, returned: Container[int]) -> None:
-        """Tell the dicts that this run has taken effect, and which objects it has *returned*."""
-        for origin, parts in self._writer.new_parts if self._writer else ():
-            origin.parts = parts
-        for key in self._deleted:
-            for memory in memories_of(self.store):
-                memory.forgotten.pop(key, None)
-        for part, origin, memory in self._origins:
-            if id(part) in returned:
-                memory.remember([(part, origin)])
+        """Remember what this run, which has taken effect, has written and *returned*."""
+        for writer in self._writers:
+            writer.conclude()
+        if self.ledger.has_fields:
+            entries = (entry for one, entry in self.ledger.entries.items() if one in returned)
+            text_bytes = sum(len(text or "") for text in self.keys.values())
+            MEMORY.remember((one for one in entries if one[1] is not NO_FIELDS), text_bytes)
 
     def need(self, keys: Iterable[str]) -> None:
         """Depend on *keys*. Raises Restart unless all their values are known."""
@@ -118,24 +108,29 @@ class Run:
         if key not in self._held:
             reading = codec.read(key, self._text(key) or "")
             self._held[key] = _Held(reading.value, codec, reading)
-            self._readings[key] = reading
-            self._origins += [(part, origin, codec.memory) for part, origin in reading.origins]
+            self.ledger.note_reading(reading)
+            self._places[key] = reading.origins[0][1] if reading.origins else NO_FIELDS
         if self._held[key].codec.type != codec.type:
             raise TypeError(f"an atomic function cannot read {key!r} as two different types")
-        return self._held[key].value
+        held = self._held[key]
+        if held.reading is None and codec.type is not None and type(held.value) not in SCALARS:
+            # The function reads what it has assigned, and may go on to move it.
+            self._read_place(key, codec)
+            self._places[key] = self._writer(key).settle()
+        return held.value
 
     def assign(self, key: str, value: Any, codec: Codec) -> None:
         """Let *key* have *value*, as that will be at the end of the run."""
         self._begin_write(key)
-        if key in self._held:
-            self._replaced.setdefault(key, []).append(self._held[key].value)
+        if origin := self.ledger.origin(unwrapped(value)):
+            self._places[key] = origin
         self._held[key] = _Held(value, codec)
 
     def delete(self, key: str) -> None:
         """Remove *key*."""
         self._begin_write(key)
         self._held.pop(key, None)
-        self._replaced.pop(key, None)
+        self._places[key] = NO_FIELDS
         self._deleted[key] = None
 
     def expire(self, key: str, milliseconds: str | None) -> None:
@@ -177,57 +172,45 @@ class Run:
 
     def _changed_texts(self, *, assumes_new: bool) -> dict[str, str]:
         """Return the JSON of each object that was assigned, or changed in place."""
-        texts, stored = {}, {}
+        texts = {}
         # A validator may read further keys meanwhile, and the run then depends on those too.
         for key, (value, codec, reading) in [*self._held.items()]:
             if reading is None or codec.has_changed(key, reading):
                 text = texts[key] = codec.encode(key, value)
-                may_have_fields = codec.type is not None and text.startswith(("{", "["))
-                if may_have_fields and key not in self._readings and key not in self._deleted:
-                    self.is_complete &= self._depend_on(key) or assumes_new
-                    if (old := self._text(key)) and (origin := codec.origin_of(key, old)):
-                        stored[key] = origin
-        if self.is_complete and (stored or self._origins or memories_of(self.store)):
-            self._add_unknown_fields(texts, stored)
+                if reading is None and codec.type is not None and text.startswith(("{", "[")):
+                    self._read_place(key, codec)
+        self.is_complete &= assumes_new or not self._lacks_overwritten
+        if self.is_complete and (self.ledger.has_fields or MEMORY.entries):
+            self._add_unknown_fields(texts)
         return texts
 
-    def _add_unknown_fields(self, texts: dict[str, str], stored: dict[str, Origin]) -> None:
-        """Complete *texts*. *stored* has the origins of values that are overwritten unread."""
+    def _read_place(self, key: str, codec: Codec) -> None:
+        """Depend on the stored value of *key*, which is overwritten, and find its origin."""
+        if key not in self._deleted and not self._depend_on(key):
+            self._lacks_overwritten = True
+        if key not in self._places and (text := self._text(key)):
+            self._places[key] = codec.origin_of(key, text) or NO_FIELDS
+            self.ledger.has_fields |= self._places[key].has_fields
+
+    def _writer(self, key: str) -> Writer:
+        value, codec, _ = self._held[key]
+        return Writer(key, value, codec, self._places.get(key, NO_FIELDS), self.ledger)
+
+    def _add_unknown_fields(self, texts: dict[str, str]) -> None:
         # Two objects may have changed places although they differ only in their unknown fields.
         moved = {
             key: reading.dumped
             for key, (_, _, reading) in self._held.items()
             if key not in texts and reading and _has_other_objects(reading)
         }
-        if not (texts or moved):
-            return
-        origins = self._known_origins()
-        self._writer = Writer(origins)
         for key, text in (texts | moved).items():
-            value, codec, _ = self._held[key]
-            objects, _ = reachable(value)
-            if key not in self._readings and key not in self._deleted:
-                codec.memory.check_write(
-                    key, (objects[one] for one in objects if one not in origins)
-                )
-            replaced = (
-                origins.get(id(unwrapped(one))) for one in self._replaced.get(key, [])[::-1]
-            )
-            old = next(filter(None, replaced), stored.get(key))
-            involved = filter(None, [old, *map(origins.get, objects)])
-            if text.startswith(("{", "[")) and any(one.has_fields for one in involved):
-                completed = self._writer.complete(key, value, text, codec, old)
+            if text.startswith(("{", "[")) and (writer := self._writer(key)).has_fields:
+                self._writers.append(writer)
+                completed = writer.complete(text)
                 if key in texts or parse(completed) != parse(self._text(key) or ""):
                     texts[key] = completed
-        self._writer.check_lists()
-
-    def _known_origins(self) -> Mapping[int, Origin]:
-        """Return the origin of each object that this run has read, or that a dict remembers."""
-        read = (reading.contents for reading in self._readings.values() if reading.contents)
-        origins = dict.fromkeys((id(part) for one in read for part in one.objects), Origin())
-        origins |= {id(part): origin for part, origin, _ in self._origins}
-        remembered = [memory.origins for memory in memories_of(self.store)]
-        return ChainMap(origins, *remembered) if remembered else origins
+        absent = {key for key in self.keys if self._text(key) is None}
+        check_lists(self._writers, deleted=absent.union(self._deleted))
 
     def _depend_on(self, key: str) -> bool:
         """Note that the run depends on *key*; return whether its value is known."""
@@ -243,12 +226,6 @@ def _has_other_objects(reading: Reading) -> bool:
     if not (reading.contents and reading.contents.objects):
         return False
     return [*map(id, reading.contents.objects)] != [*map(id, Contents(reading.value).objects)]
-
-
-def memories_of(store: Any) -> list[Memory]:
-    """Return the memories of those dicts of *store* that have handed out unknown fields."""
-    references = store._memories.copy()  # noqa: SLF001 - part of the store
-    return [memory for reference in references if (memory := reference())]
 
 
 CURRENT: ContextVar[Run | None] = ContextVar("multipaxos_run", default=None)

@@ -103,7 +103,7 @@ class Runner(ABC):
         deadline = self._now() + seconds
         call = Call(
             function=function,
-            arguments=copier_of([*arguments, *options.values()], self.store),
+            arguments=copier_of([*arguments, *options.values()]),
             keywords=tuple(options),
             deadline=deadline,
             commit_by=deadline - COMMIT_SHARE * seconds,

@@ -10,7 +10,7 @@ import gc
 import sys
 from array import array
 from collections import ChainMap, Counter, UserDict, UserList, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from datetime import date, time, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -62,12 +62,14 @@ def _aliases(field: Any) -> list[str]:
     return [alias for alias in (field.serialization_alias, *read) if isinstance(alias, str)]
 
 
-def reachable(value: object) -> tuple[dict[int, object], list[object]]:
+def reachable(
+    value: object, skipped: Container[int] = ()
+) -> tuple[dict[int, object], list[object]]:
     """Return all objects in *value* but scalars, by identity, and the foreign ones among them."""
     foreign, seen, parts = [], {}, [value]
     while parts:
         part = parts.pop()
-        if type(part) in SCALARS or id(part) in seen:
+        if type(part) in SCALARS or id(part) in seen or id(part) in skipped:
             continue
         seen[id(part)] = part
         if isinstance(part, msgspec.Struct) and not gc.is_tracked(part):
@@ -90,7 +92,7 @@ class Contents:
         self._undeclared: list[tuple[str, object]] = []
         self.fields = self._copy(value)
         """All fields, in built-in types. What cannot be looked into stands for itself."""
-        self.attributes: Counter[object] | None = None
+        self.attributes: Counter[Any] | None = None
         """The records' private attributes, and the others that are no fields."""
         if self._undeclared:
             copied = {id(part) for part in self.objects if field_names(type(part))}
@@ -99,6 +101,11 @@ class Contents:
     def differs_from(self, other: "Contents") -> bool:
         """Tell whether a field or another attribute differs."""
         return self.fields != other.fields or self.attributes != other.attributes
+
+    def differing_attributes(self, other: "Contents") -> set[str]:
+        """Return the names of the attributes that differ, apart from the fields."""
+        ours, theirs = self.attributes or Counter(), other.attributes or Counter()
+        return {name for (name, _), _ in ours.items() ^ theirs.items()}
 
     def _copy(self, value: Any) -> object:
         kind: Any = type(value)

@@ -5,7 +5,6 @@ import warnings
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from multipaxos.client.codecs.memory import Memory
 from multipaxos.client.codecs.objects import Contents
 from multipaxos.client.codecs.origins import Origin
 
@@ -34,10 +33,6 @@ class Codec:
     """The codec of a dict without a type. Each *key* below is the key of the stored value."""
 
     type: object = None
-
-    def __init__(self, memory: Memory | None = None) -> None:
-        """Note in *memory* what is handed out."""
-        self.memory = memory or Memory(set())
 
     def dump(self, value: Any) -> str:
         """Return *value* as JSON, without any check."""

@@ -9,9 +9,10 @@ import msgspec
 from typing_extensions import override
 
 from multipaxos.client.codecs import models, rules
-from multipaxos.client.codecs.memory import Memory
+from multipaxos.client.codecs.memory import MEMORY
 from multipaxos.client.codecs.objects import Contents
-from multipaxos.client.codecs.origins import Origin, origins_in
+from multipaxos.client.codecs.origins import Origin
+from multipaxos.client.codecs.pairing import origins_in
 from multipaxos.client.codecs.plain import Codec, Reading
 
 _MASK = '"**********"'
@@ -23,9 +24,8 @@ _encode = msgspec.json.Encoder(enc_hook=models.model_to_json).encode
 class TypedCodec(Codec):
     """The codec for a type that msgspec knows. It may be, or contain, a pydantic model."""
 
-    def __init__(self, kind: object, memory: Memory | None = None) -> None:
+    def __init__(self, kind: object) -> None:
         """Raise TypeError if msgspec refuses the type *kind*."""
-        super().__init__(memory)
         self.type = kind
         self._load: Callable[[str], Any]
         self._dump: Callable[[Any], bytes] = _encode
@@ -63,14 +63,15 @@ class TypedCodec(Codec):
         if self._dump(value) != dumped:
             # pydantic decodes an Iterable lazily, and the first dump has used it up.
             value = self.decode(key, text)
-        self.memory.remember(origins_in(value, key=key, text=text, dumped=dumped.decode()))
+        if origins := origins_in(value, self, key=key, text=text, dumped=dumped.decode()):
+            MEMORY.remember(origins, len(text))
         return value
 
     @override
     def read(self, key: str, text: str) -> Reading:
         value = self.decode(key, text)
         dumped = self.dump(value)
-        origins = origins_in(value, key=key, text=text, dumped=dumped)
+        origins = origins_in(value, self, key=key, text=text, dumped=dumped)
         return Reading(value, dumped, _contents(key, value), origins)
 
     @override
@@ -97,7 +98,11 @@ class TypedCodec(Codec):
                     f"the value of {key!r} has a secret that pydantic would write as asterisks: "
                     "give that field a serializer that returns get_secret_value()"
                 )
-        if read_back.differs_from(written):
+        lost = read_back.differing_attributes(written) if written.attributes else None
+        if lost:
+            # An attribute that each decoding makes anew, such as a time stamp, need not last.
+            lost -= read_back.differing_attributes(_contents(key, self.decode(key, text)))
+        if lost or read_back.fields != written.fields:
             warnings.warn(
                 f"the value of {key!r} comes back from JSON as another value", stacklevel=3
             )
@@ -109,7 +114,7 @@ class TypedCodec(Codec):
             value = self.decode(key, text)
         except ValueError:
             return None  # An assignment may repair a value that does not fit.
-        origins = origins_in(value, key=key, text=text, dumped=self.dump(value))
+        origins = origins_in(value, self, key=key, text=text, dumped=self.dump(value))
         return origins[0][1] if origins else None
 
 

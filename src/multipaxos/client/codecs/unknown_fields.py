@@ -2,22 +2,38 @@
 Puts unknown fields back into the JSON that is written.
 
 1. An object that was read keeps its own unknown fields, wherever it is written.
-2. A new object inherits from the object of its class whose place it takes.
+2. A new object inherits from the object of its class whose place it takes, unless that object
+   has moved elsewhere in the value.
 3. In a list or a set, nothing inherits. If an element with unknown fields is gone, and a new
    element may be its copy, the write is refused.
 4. A field that would change the decoded value is left out.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import cached_property
 from typing import Any, NamedTuple
 
 import msgspec
 
-from multipaxos.client.codecs.objects import Contents
-from multipaxos.client.codecs.origins import Origin, Path, Step, is_list, parse, parts_in, unwrapped
-from multipaxos.client.codecs.plain import Codec
+from multipaxos.client.codecs.memory import MEMORY
+from multipaxos.client.codecs.objects import reachable
+from multipaxos.client.codecs.origins import (
+    NESTED,
+    Origin,
+    Path,
+    Step,
+    is_list,
+    parse,
+    parts_in,
+    unwrapped,
+)
+from multipaxos.client.codecs.pairing import Experiment
+from multipaxos.client.codecs.plain import Codec, Reading
+
+NO_FIELDS = Origin()
+"""The origin of each object that is known to have no unknown fields."""
 
 
 class _Owner(NamedTuple):
@@ -28,60 +44,172 @@ class _Owner(NamedTuple):
     origin: Origin
 
 
+class Ledger:
+    """The origins of the objects that one run of an atomic function has read."""
+
+    def __init__(self) -> None:
+        self.entries: dict[int, tuple[object, Origin]] = {}
+        """Each object with its origin, by identity."""
+        self.has_fields = False
+        """Whether the run has come across an unknown field."""
+
+    def __contains__(self, identity: object) -> bool:
+        return identity in self.entries or identity in MEMORY.entries
+
+    def origin(self, part: object) -> Origin | None:
+        """Return the origin of *part*, in this run or before; None if it is a new object."""
+        entry = self.entries.get(id(part)) or MEMORY.entries.get(id(part))
+        return entry[1] if entry else None
+
+    def note(self, objects: Iterable[object]) -> None:
+        """Note that the *objects* have no unknown fields."""
+        self.entries |= {id(part): (part, NO_FIELDS) for part in objects}
+
+    def note_reading(self, reading: Reading) -> None:
+        """Note the objects of a value that was just decoded."""
+        self.note(reading.contents.objects if reading.contents else ())
+        if reading.origins:
+            self.entries |= {id(part): (part, origin) for part, origin in reading.origins}
+            self.has_fields = True
+
+    def adopt(self, copies: Mapping[int, object]) -> None:
+        """Let the *copies* of arguments stand for their originals, whose ids are the keys."""
+        for original, part in copies.items():
+            if entry := MEMORY.entries.get(original):
+                self.entries[id(part)] = part, entry[1]
+                self.has_fields = True
+
+
 class Writer:
-    """Completes the values of one commit. *origins* has the objects that were read, by identity."""
+    """Finds the unknown fields for *value*, which has taken the *place* of the value of *key*."""
 
-    def __init__(self, origins: Mapping[int, Origin]) -> None:
-        self._origins = origins
-        self._written: set[object] = set()
-        """The identities of the origins whose fields have a place."""
-        self._at_risk: list[tuple[str, Origin]] = []
-        """The lists that have got a new element, with their keys."""
-        self.new_parts: list[tuple[Origin, dict[Step, Origin]]] = []
+    def __init__(self, key: str, value: Any, codec: Codec, place: Origin, ledger: Ledger) -> None:
+        self.key = key
+        self._value, self._codec, self._place, self._ledger = unwrapped(value), codec, place, ledger
+        self._text_bytes = 0
+        self.owners: list[_Owner] = []
+        self.at_risk: list[Origin] = []
+        """The lists that have got a new element."""
+        self._new_parts: list[tuple[Origin, dict[Step, Origin]]] = []
         """The parts that the objects that were read have once the commit is made."""
+        self._newcomers: list[tuple[object, Origin]] = []
+        """The new lists and elements, which count as read once the commit is made."""
 
-    def complete(self, key: str, value: Any, text: str, codec: Codec, old: Origin | None) -> str:
-        """Return *text*, the JSON of *value*, with its unknown fields. It replaces *old*."""
-        tree, owners = parse(text), []
+    @property
+    def has_fields(self) -> bool:
+        """Whether the value, or the one that it replaces, has unknown fields."""
+        return self._place.has_fields or any(origin.has_fields for origin in self._origins)
 
-        def visit(value: Any, tree: Any, path: Path, old: Origin | None) -> Origin:
-            own = self._origins.get(id(value))
-            origin = own or (old if old and _may_inherit(value, tree, old) else Origin())
-            if not origin.is_certain:
+    def settle(self) -> Origin:
+        """Let the new objects keep what they inherit here, wherever they go; return the origin."""
+        if self._ledger.origin(self._value) is self._place:
+            return self._place
+        if self._place.has_fields or self._ledger.has_fields:
+            tree = parse(self._codec.dump(self._value))
+            if isinstance(tree, NESTED):
+                return self._settle(self._value, tree, self._root(tree))
+        self._ledger.note(reachable(self._value, skipped=self._ledger)[0].values())
+        return NO_FIELDS
+
+    def complete(self, text: str) -> str:
+        """Return *text*, the JSON of the value, with its unknown fields."""
+        tree, self._text_bytes = parse(text), len(text)
+        self._visit(self._value, tree, (), self._root(tree))
+        return _Draft(self.key, tree, self._codec, self.owners).completed() if self.owners else text
+
+    def conclude(self) -> None:
+        """Let the next write of these objects start from this one, which has taken effect."""
+        for origin, parts in self._new_parts:
+            origin.parts = parts
+        MEMORY.remember(self._newcomers, self._text_bytes)
+
+    @cached_property
+    def _origins(self) -> list[Origin]:
+        """The origins of those objects in the value that are not new."""
+        return [*filter(None, map(self._ledger.origin, reachable(self._value)[0].values()))]
+
+    @cached_property
+    def _taken(self) -> set[object]:
+        """The identities of the origins whose fields stay with their own objects in the value."""
+        return {origin.identity for origin in self._origins if origin.fields}
+
+    def _root(self, tree: Any) -> Origin:
+        return self._place if _may_inherit(self._value, tree, self._place) else NO_FIELDS
+
+    def _inherited(self, part: object, tree: Any, old: Origin | None) -> Origin:
+        """Return the origin for the new object *part*, which is where *old* was."""
+        if old is None or (old.fields and old.identity in self._taken):
+            return NO_FIELDS
+        return old if _may_inherit(part, tree, old) else NO_FIELDS
+
+    def _settle(self, value: object, tree: Any, old: Origin) -> Origin:
+        """Enter the new object *value* in the ledger, as the heir of *old*."""
+        origin = replace(old, kind=type(value), parts={})
+        if is_list(value, tree):
+            # The commit checks both the elements that it has, and those that it has replaced.
+            elements = (
+                *old.parts.values(),
+                *map(self._ledger.origin, parts_in(value, tree).values()),
+            )
+            origin.parts = {id(one): one for one in elements if one and one.has_fields}
+        else:
+            for step, part in parts_in(value, tree).items():
+                if (own := self._ledger.origin(part)) is None:
+                    inherited = self._inherited(part, tree[step], old.parts.get(step))
+                    own = self._settle(part, tree[step], inherited)
+                if own.has_fields:
+                    origin.parts[step] = own
+        self._ledger.entries[id(value)] = value, origin
+        return origin
+
+    def _visit(self, value: object, tree: Any, path: Path, origin: Origin) -> Origin:
+        """Find the owners in *value*; return its *origin* as that will be after the write."""
+        if origin.doubt:
+            reason = "decoding reorders or merges the elements, so its owner is unclear"
+            raise _loss(self.key, origin.doubt, reason)
+        if origin.fields:
+            self.owners.append(_Owner(path, tree, origin))
+        if not ((parts := parts_in(value, tree)) or origin.parts):
+            return origin
+        has_elements = is_list(value, tree)
+        places = {} if has_elements else origin.parts
+        after = replace(origin, kind=type(value), parts={})
+        new = []
+        for step, part in parts.items():
+            own = self._ledger.origin(part)
+            before = own or self._inherited(part, tree[step], places.get(step))
+            if (written := self._visit(part, tree[step], (*path, step), before)).has_fields:
+                after.parts[step] = written
+            if has_elements and not own:
+                new.append((part, replace(written)))
+        if new:
+            self.at_risk.append(origin)
+            self._newcomers += new
+        if origin is self._ledger.origin(value) and origin is not NO_FIELDS:
+            self._new_parts.append((origin, after.parts))
+        elif has_elements and after.has_fields:
+            self._newcomers.append((value, after))
+        return after
+
+
+def check_lists(writers: list[Writer], deleted: set[str]) -> None:
+    """
+    Raise ValueError if an element that may still be there would lose its fields in this commit.
+
+    A list that returns to one of the keys that were *deleted* starts afresh.
+    """
+    written = {owner.origin.identity for writer in writers for owner in writer.owners}
+    for writer in writers:
+        for owner in (owner for origin in writer.at_risk for owner in origin.owners()):
+            starts_afresh = owner.key == writer.key and owner.key in deleted
+            if not (owner.identity in written or starts_afresh):
                 raise _loss(
-                    key, origin, "decoding changes its list or set, so its owner is unclear"
+                    writer.key,
+                    owner,
+                    "its object has left a list or a set, and a new element may be a copy of "
+                    "it. Read the value and change the object in place, or remove the object "
+                    "in a write of its own",
                 )
-            if origin.fields:
-                owners.append(_Owner(path, tree, origin))
-                self._written.add(origin.identity)
-            if not ((parts := parts_in(value, tree)) or origin.parts):
-                return origin
-            places = origin.parts
-            if is_list(value, tree):
-                places = {}
-                if any(id(part) not in self._origins for part in parts.values()):
-                    self._at_risk.append((key, origin))
-            new = {at: visit(parts[at], tree[at], (*path, at), places.get(at)) for at in parts}
-            new = {step: part for step, part in new.items() if part.has_fields}
-            if own:
-                self.new_parts.append((own, new))
-            return replace(origin, kind=type(value), parts=new)
-
-        visit(unwrapped(value), tree, (), old)
-        return _Draft(key, tree, codec, owners).completed() if owners else text
-
-    def check_lists(self) -> None:
-        """Raise ValueError if an element that may still be there would lose its fields."""
-        for key, origin in self._at_risk:
-            for owner in origin.owners():
-                if owner.identity not in self._written:
-                    raise _loss(
-                        key,
-                        owner,
-                        "its object has left a list or a set, and a new element may be a copy of "
-                        "it. Read the value and change the object in place, or remove the object "
-                        "in a write of its own",
-                    )
 
 
 def _may_inherit(value: object, tree: object, old: Origin) -> bool:
@@ -101,9 +229,8 @@ class _Draft:
     """The JSON *tree* for *key*, whose *owners* get the fields that do not change the value."""
 
     def __init__(self, key: str, tree: Any, codec: Codec, owners: list[_Owner]) -> None:
-        self._key, self._tree, self._codec, self._owners = key, tree, codec, owners
-        self._bare_text = self._text()
-        self._bare_value = codec.decode(key, self._bare_text)
+        self._key, self._tree, self._owners = key, tree, owners
+        self._experiment = Experiment(codec, key, self._text())
 
     def completed(self) -> str:
         """Return the final JSON. Raises ValueError if the type forbids one of the fields."""
@@ -143,13 +270,7 @@ class _Draft:
 
     def _changes(self) -> set[Path]:
         """Return the places where the fields that were added change the decoded value."""
-        value = self._codec.decode(self._key, self._text())
-        if Contents(value).fields == Contents(self._bare_value).fields:
-            return set()
-        values = value, self._bare_value, self._codec.decode(self._key, self._bare_text)
-        full, bare, bare_again = (parse(self._codec.dump(one)) for one in values)
-        # What differs at each decoding, such as a time stamp, is not the fault of a field.
-        changes = {*_differences(full, bare)} - {*_differences(bare, bare_again)}
+        changes = self._experiment.changes(self._tree)
         # An object may have come to a dict whose type knows its fields, as Any does.
         moved = (owner for owner in self._owners if owner.origin.key != self._key)
         return changes - {(*owner.path, step) for owner in moved for step in owner.origin.fields}
@@ -161,13 +282,3 @@ class _Draft:
 def _remove(step: Step, owners: list[_Owner]) -> None:
     for owner in owners:
         owner.tree.pop(step, None)
-
-
-def _differences(one: Any, other: Any, path: Path = ()) -> Iterator[Path]:
-    if isinstance(one, list) and isinstance(other, list):
-        one, other = dict(enumerate(one)), dict(enumerate(other))
-    if isinstance(one, dict) and isinstance(other, dict):
-        for step in one.keys() | other.keys():
-            yield from _differences(one.get(step, ...), other.get(step, ...), (*path, step))
-    elif one != other:
-        yield path
