@@ -2,6 +2,8 @@
 
 import asyncio
 import socket
+import subprocess
+import sys
 import threading
 from collections.abc import Iterator
 
@@ -95,3 +97,19 @@ def test_a_late_answer_serves_the_next_attempt(network, dial):
         network.answers.clear()
 
         assert dial("a.invalid") == address
+
+
+def test_a_lookup_starts_no_thread_while_python_exits():
+    """A thread that first runs during the exit would crash Python 3.11.2."""
+    program = """
+import atexit, threading
+
+@atexit.register
+def look_up():
+    threading.Thread.start = None
+    (host := Host("localhost")).look_up()
+    print(host.is_known)
+
+from multipaxos.client.lookup import Host
+"""
+    assert subprocess.check_output([sys.executable, "-c", program]) == b"True\n"

@@ -7,7 +7,6 @@ and a failed lookup leaves the known addresses in use.
 
 import encodings.idna  # noqa: F401 - a thread would import it, and a fork meanwhile hangs the child
 import socket
-import threading
 from collections.abc import Iterable
 from concurrent.futures import Future
 from contextlib import suppress
@@ -16,6 +15,7 @@ from math import inf
 
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.threads import start_daemon
 
 ANSWER_SECONDS = 0.1
 """How long a new connection waits for a lookup, if it could use the known addresses instead."""
@@ -49,7 +49,7 @@ class Host:
             lookup: Future[None] = Future()
             lookup.set_running_or_notify_cancel()  # A caller that gives up must not cancel it.
             try:
-                threading.Thread(target=self._ask, args=(lookup,), daemon=True).start()
+                start_daemon(lambda: self._ask(lookup))
             except RuntimeError:
                 self._ask(lookup)  # No thread can start while Python exits.
             self._lookup, self.asked_at = lookup, boot_seconds()
