@@ -68,7 +68,8 @@ class Hold:
     that its key may be tied to; once it is known to be, *until* is infinite. See :mod:`.ties`.
     *listed_in* is a key that must last as long as this one, and is renewed with it. *period* is the
     key of a period that was used up with it; see :mod:`.periods`. The signal *ended* is set as
-    soon as the hold is given up or released, and so before anybody else can get the key.
+    soon as the hold is given up or released, and so before anybody else can get the key. A hold
+    *is dropped* once the program can no longer release it.
     """
 
     key: str
@@ -83,6 +84,7 @@ class Hold:
     listed_in: str | None = None
     period: "Hold | None" = None
     ended: Signal | None = None
+    is_dropped: bool = False
 
     @property
     def ends_at(self) -> float:
@@ -260,6 +262,7 @@ class Leases:
 
     async def renew(self, holds: Sequence[Hold], call: Call) -> None:
         """Start a new lease for all *holds*, in one transaction; report those that are lost."""
+        self._let_run_out([hold for hold in holds if hold.is_dropped])
         for some in batches(holds):
             batch = list(dict.fromkeys([*_anchors_of(some), *some]))
             asked_at = self.now()
@@ -277,6 +280,12 @@ class Leases:
                 self._set_doubt(is_in_doubt=False)
             self._lose([hold for hold in trusted if hold not in found])
             self._give_up([hold for hold in batch if hold not in renewed])
+
+    def _let_run_out(self, dropped: Sequence[Hold]) -> None:
+        for hold in self._remove(dropped):
+            log.warning("%r is no longer renewed: its item was dropped without done()", hold.key)
+            if hold.anchor is not None:
+                self.abandon(hold)  # A tied key would never expire.
 
     def _renewal_of(self, hold: Hold) -> Sequence[Command]:
         keys = [hold.key] if hold.listed_in is None else [hold.key, hold.listed_in]

@@ -20,7 +20,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import compress
-from typing import NamedTuple
+from typing import NamedTuple, Self
+from weakref import finalize
 
 from typing_extensions import override
 
@@ -41,6 +42,17 @@ SKIPPED_MAX = 8
 """A worker that has to skip this many finished items at the front moves the front."""
 
 
+class _Use:
+    """Lives as long as an item or any copy of that item, and then marks its *hold* as dropped."""
+
+    def __init__(self, hold: Hold) -> None:
+        # A finalizer may run in a thread that holds any lock, so it only sets a flag.
+        finalize(self, setattr, hold, "is_dropped", True).atexit = False  # noqa: FBT003
+
+    def __deepcopy__(self, _: object) -> Self:
+        return self
+
+
 @dataclass(frozen=True, slots=True)
 class Item:
     """
@@ -48,13 +60,15 @@ class Item:
 
     The *token* is higher than any earlier worker's on this item. Anything that the work changes
     should refuse a token lower than one it has seen, because a paused worker does not know that
-    another has taken over. *hold* is this worker's claim on the item.
+    another has taken over. *hold* is this worker's claim on the item. The claim runs out once
+    nothing refers to the item or to a copy of it.
     """
 
     number: int
     text: str
     token: int
     hold: Hold = field(repr=False)
+    _use: _Use | None = field(default=None, repr=False, compare=False)
 
 
 class Extent(NamedTuple):
@@ -184,7 +198,7 @@ class BaseQueue(KeyedRecipe):
         if text is None:
             leases.abandon(hold)  # Another worker finished the item after our read.
             return Blocked()
-        return Item(number, text, max([reply.link, *counted]), hold)
+        return Item(number, text, max([reply.link, *counted]), hold, _Use(hold))
 
     async def _move_front(self, finished: range, first: str | None, item: Item, call: Call) -> None:
         # The claim on a later item proves that these numbers are in use, even after a restore.
