@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from multipaxos.configuration.config import Config, ConfigError
     from multipaxos.embedding import BlockingReplicatedValue, NotRunningError, ReplicatedValue
     from multipaxos.errors import MultipaxosError
-    from multipaxos.joining.stores import join, join_async
+    from multipaxos.joining.stores import join, join_async, redis_url
     from multipaxos.machines.state_machine import CommandForm, Failure, StateMachine
     from multipaxos.runtime.ports import NotStartedError, StorageError
 
@@ -83,6 +83,7 @@ __all__ = [
     "connect_async",
     "join",
     "join_async",
+    "redis_url",
 ]
 
 find_moved_modules()
@@ -101,6 +102,7 @@ _HOMES = dict.fromkeys(__all__, "multipaxos.client") | {
     "StateMachine": "multipaxos.machines.state_machine",
     "join": "multipaxos.joining.stores",
     "join_async": "multipaxos.joining.stores",
+    "redis_url": "multipaxos.joining.stores",
 }
 """The module that defines each name."""
 

@@ -16,7 +16,7 @@ from tests.docs.commands import environment
 
 from multipaxos.instruments.cli import processes
 from multipaxos.joining.directory import OWNER, Locks, read_line
-from multipaxos.joining.entries import PEER_PORT_OFFSET, read_entry
+from multipaxos.joining.entries import PEER_PORT_OFFSET, PROXY_PORT_OFFSET, read_entry
 
 T = TypeVar("T")
 
@@ -70,12 +70,12 @@ class Machine:
         stack.callback(self._end_servers)
 
     def port(self) -> int:
-        """Return a free port, above which the port for servers is free too."""
+        """Return a free port, above which the ports for servers and for the proxy are free too."""
         kinds = socket.SOCK_STREAM, socket.SOCK_DGRAM
         free = set(processes.free_ports(len(processes.PORTS) // 2, *kinds)) - self._taken
-        port = next(port for port in free if port + PEER_PORT_OFFSET in free)
-        self._taken |= {port, port + PEER_PORT_OFFSET}
-        return port
+        triples = ({port, port + PEER_PORT_OFFSET, port + PROXY_PORT_OFFSET} for port in free)
+        self._taken |= (ports := next(filter(free.issuperset, triples)))
+        return min(ports)
 
     def start(self, *words: str, **variables: str) -> Program:
         """Start Python with these arguments. Variables in lower case are those of ``join``."""
@@ -111,7 +111,20 @@ class Machine:
         until(lambda: self.server(directory) != pid)
         return pid
 
+    def proxies(self) -> list[int]:
+        """Return the ids of the proxies whose directories are in this machine's folder."""
+        found = []
+        for path in Path("/proc").glob("[0-9]*/cmdline"):
+            with suppress(OSError):
+                words = os.fsdecode(path.read_bytes())
+                if f"background\0{self.folder}/" in words and words.endswith("\0proxy\0"):
+                    found.append(int(path.parent.name))
+        return found
+
     def _end_servers(self) -> None:
+        for proxy in self.proxies():
+            with suppress(ProcessLookupError):
+                os.kill(proxy, signal.SIGKILL)
         for owner in self.folder.rglob(OWNER):
             if pid := self.server(str(owner.parent)):
                 os.kill(pid, signal.SIGKILL)

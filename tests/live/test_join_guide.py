@@ -1,4 +1,4 @@
-"""The applications and the procedures of docs/join.md, as they are written there."""
+"""The applications and the procedures of docs/join.md and docs/django.md, as written there."""
 
 import os
 import re
@@ -19,7 +19,7 @@ __all__ = ["machine"]
 
 pytestmark = pytest.mark.live
 
-GUIDE = "docs/join.md"
+GUIDE, DJANGO = "docs/join.md", "docs/django.md"
 COUNTING = """
 import time, uuid
 from multipaxos import ClientError, join
@@ -35,12 +35,10 @@ while True:
 """
 
 
-def steps_under(heading: str) -> list[TypedCommand]:
-    """Return the commands of the first session below *heading*."""
-    below = (
-        each for each in blocks_in(GUIDE) if each.line > read(GUIDE).split("\n").index(heading)
-    )
-    return [*steps_of(next(each for each in below if each.kind == "console join"))]
+def steps_in(guide):
+    """Return the commands that run the application of *guide*."""
+    blocks = (each for each in blocks_in(guide) if each.kind == "console join")
+    return [step for block in blocks for step in steps_of(block)]
 
 
 # ------------------------------------------------------------------------------- the applications
@@ -53,8 +51,12 @@ class Site:
         self.machine, self.port = machine, machine.port()
         self.peers = f"localhost:{machine.port()}"
         machine.start("-m", "django", "startproject", "hall", ".").finish()
-        for name, text in files_at(blocks_in(GUIDE)[-1]).items():
+        for name, text in (
+            files_at(blocks_in(GUIDE)[-1]) | files_at(blocks_in(DJANGO)[-1])
+        ).items():
             (machine.folder / name).write_text(text)
+        with (machine.folder / "hall/settings.py").open("a") as settings:
+            settings.write(re.search(r"Add `(.*?)` to the end", read(DJANGO))[1])
 
     def start(self, command: str) -> Program:
         """Start a *command* of the guide."""
@@ -74,34 +76,57 @@ class Site:
             assert printed.splitlines() == step.output
 
 
-@pytest.mark.parametrize("heading", ["## With FastAPI", "## With Django"])
-def test_an_application_serves_and_its_leader_is_replaced(machine: Machine, heading: str) -> None:
-    """After Ctrl+C, nothing is left running."""
-    site, (start, *steps) = Site(machine), steps_under(heading)
-    web = site.start(start.command)
-    site.follow(steps)
+def check_reports_outlast_a_worker(site, web):
+    """Kill the worker that has reported last. After Ctrl+C, nothing is left running."""
     web.wait_for("report: 1 sold")
-
-    ask = "from hall.shared import election; print('leader:', election.leader())"
-    said = machine.start("-c", ask, peers=site.peers).finish()
+    ask = "import app, asyncio; print(asyncio.run(app.reports.last_run()).name)"
+    said = site.machine.start("-c", ask, peers=site.peers).finish()
     os.kill(int(said.rpartition(":")[2]), signal.SIGKILL)
     until(lambda: post(site.port, "/seats/7G", '{"who": "Bob"}'))
 
     web.wait_for("report: 2 sold")
     web.interrupt()
-    until(lambda: machine.server() is None)
+    until(lambda: site.machine.server() is None and not site.machine.proxies())
+
+
+def test_the_fastapi_application_works_as_typed(machine):
+    """It never asks for a proxy, and gets none."""
+    site, (start, *steps) = Site(machine), steps_in(GUIDE)
+    web = site.start(start.command)
+    site.follow(steps)
+
+    assert not machine.proxies()
+    check_reports_outlast_a_worker(site, web)
+
+
+def test_the_django_project_works_as_typed(machine):
+    """Its tests pass beside the running application, also under xdist, and leave its data alone."""
+    site, (migrate, serve, work, *steps, test) = Site(machine), steps_in(DJANGO)
+    site.start(migrate.command).finish()
+    web, worker = site.start(serve.command), site.start(work.command)
+    site.follow(steps)
+    worker.wait_for("ticket: 7F for Ada")
+    worker.kill()
+
+    for options in ("", "-n 2"):
+        tests = site.start(f"MULTIPAXOS_PEERS=localhost {test.command} {options}")
+        assert "2 passed" in tests.finish()
+    site.follow(steps[-1:])
+    check_reports_outlast_a_worker(site, web)
 
 
 @pytest.mark.parametrize(
     "command, module",
     [
         ("uvicorn app:app --reload --port 8000", "app.py"),
-        ("python manage.py runserver 8000", "hall/shared.py"),
+        ("python manage.py runserver 8000", "hall/jobs.py"),
     ],
 )
 def test_a_development_server_reloads(machine: Machine, command: str, module: str) -> None:
-    """The new code leads, and finds the data of the old code."""
+    """The new code reports, and finds the data of the old code."""
     site = Site(machine)
+    if "manage.py" in command:
+        site.start(steps_in(DJANGO)[0].command).finish()
     web = site.start(f"MULTIPAXOS_PEERS=localhost {command}")
     until(lambda: post(site.port, "/seats/7F", '{"who": "Ada"}'))
     web.wait_for("report: 1 sold")
@@ -111,24 +136,6 @@ def test_a_development_server_reloads(machine: Machine, command: str, module: st
 
     web.wait_for("news: 1 sold")
     web.interrupt()
-
-
-def test_pytest_runs_beside_the_application(machine: Machine) -> None:
-    """Its tests share the application's data, or have their own if the variables say so."""
-    site = Site(machine)
-    site.start(steps_under("## With Django")[0].command)
-    until(lambda: post(site.port, "/seats/7F", '{"who": "Ada"}'))
-    (machine.folder / "test_hall.py").write_text(
-        "import asyncio, app\n"
-        "app.store.timeout_seconds = 100\n"
-        "def test_one(): print('sold:', asyncio.run(app.sold()))\n"
-        "def test_two(): asyncio.run(app.post_export())\n"
-    )
-    run = "-m", "pytest", "-s", "test_hall.py"
-
-    assert "sold: ['7F']" in machine.start(*run, peers=site.peers).finish()
-    apart = {"peers": f"localhost:{machine.port()}", "state_dir": "tests-data"}
-    assert "sold: []" in machine.start(*run, **apart).finish()
 
 
 # --------------------------------------------------------------------------------- the procedures

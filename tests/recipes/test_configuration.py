@@ -8,7 +8,7 @@ import pytest
 from tests.recipes.test_threads import store
 
 from multipaxos import ReplicatedDict, Value
-from multipaxos.recipes import Configuration
+from multipaxos.recipes import AsyncConfiguration, Configuration
 
 __all__ = ["store"]
 
@@ -76,3 +76,29 @@ def test_a_typed_view_cannot_hold_texts(store: Value) -> None:
     """The two options contradict each other."""
     with pytest.raises(ValueError, match="leave out json=False"):
         Configuration(store, "plans/", type=Plan, json=False)
+
+
+def test_refresh_shows_all_acknowledged_writes(stage):
+    """The changes that its watch brings late do not take the view back."""
+    program, seen, is_held_up = stage.program(), [], [True]
+    view = AsyncConfiguration(program, "flags/", on_change=lambda *change: seen.append(change))
+    next_change = program.next_change
+
+    async def late_change(*arguments):
+        while is_held_up:
+            await program.sleep(0.1)
+        return await next_change(*arguments)
+
+    program.next_change = late_change
+    stage.run(program, view.__aenter__)
+    for command in ("SET flags/gone 1", "SET flags/a 1", "DEL flags/gone", "SET flags/a 2"):
+        stage.call(*command.split())
+    assert not view
+
+    stage.run(program, view.refresh)
+    assert view.copy() == {"a": "2"}
+    is_held_up.clear()
+    stage.call("SET", "flags/a", "3")
+    stage.wait(1)
+
+    assert seen == [("a", "2"), ("a", "3")]

@@ -4,6 +4,7 @@ import json
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, ClassVar, Self, TypeVar
+from weakref import WeakSet
 
 from multipaxos.chain.outcomes import Outcome
 from multipaxos.client.calls import (
@@ -23,6 +24,7 @@ from multipaxos.client.member_list import MemberList
 from multipaxos.client.pool import Pool
 from multipaxos.client.reconfiguration import Reconfiguration, member_list, reconfigure_through
 from multipaxos.client.servers import Endpoint, check_timeout, shown
+from multipaxos.client.servers_clock import ServersClock
 from multipaxos.client.session import ClientSession
 from multipaxos.client.wire import has_bytes, outcome_of, pack, text_or_none
 
@@ -35,8 +37,8 @@ class BaseValue:
     """The base class of :class:`Value` and :class:`AsyncValue`."""
 
     _coalescer_type: ClassVar[type[Coalescer[Any]]]
-    _is_joined = False
-    """Whether ``join`` made this store. Its recipes then send nothing before their first use."""
+    _make_pool: Callable[[], Pool] | None = None
+    """If ``join`` made this store: returns a pool that shares no connection with the store."""
 
     def __init__(self, lanes: Pool, *, timeout_seconds: float) -> None:
         """
@@ -51,6 +53,15 @@ class BaseValue:
         """The sessions that still ask the first server, once the others have gone to the master."""
         self._coalescer = self._coalescer_type(lanes)
         """Batches concurrent calls into shared requests."""
+        self._servers_clock = ServersClock(self._home)
+        self._twins: WeakSet[Pool] = WeakSet()
+
+    def _twin(self) -> Self | None:
+        """Return a second store that closes with this store, if ``join`` made this store."""
+        if self._make_pool is None:
+            return None
+        self._twins.add(pool := self._make_pool())
+        return type(self)(pool, timeout_seconds=self.timeout_seconds)
 
     # The subclasses offer this method under the name "execute", which its docstring describes.
     async def _outcome_of(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
@@ -121,8 +132,8 @@ class BaseValue:
 
         A request that was already sent may still take effect.
         """
-        self._pool.close()
-        self._home.close()
+        for pool in (self._pool, self._home, *self._twins):
+            pool.close()
 
     async def _connect(self) -> Self:
         try:

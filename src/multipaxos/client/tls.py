@@ -55,6 +55,10 @@ class Context(ABC):
     def current(self) -> ssl.SSLContext:
         """Return the context for a new connection."""
 
+    def why_unwanted(self, connection: ssl.SSLSocket | ssl.SSLObject) -> str:  # noqa: ARG002
+        """Return why a server with a valid certificate must not be used; nothing by default."""
+        return ""
+
     def open_socket(self, server: Endpoint, timeout_seconds: float) -> ssl.SSLSocket:
         """Open a TLS socket."""
         with open_in_time(server, timeout_seconds) as opened:

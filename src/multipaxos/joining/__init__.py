@@ -15,6 +15,8 @@ Reading order:
 5. ``directory``: the files and locks through which all these processes cooperate. ``files`` makes
    the configuration and the keys, ``tls`` connects, and ``relay`` passes the server's log on.
 6. ``readiness``: the check behind ``multipaxos ready``.
+7. For ``redis_url``, ``proxy_supervisor`` keeps a second background process, ``proxy``, running.
+8. ``isolation``: the private cluster of a test run.
 """
 
 from multipaxos.system.platforms import why_no_servers

@@ -1,5 +1,5 @@
 """
-The process of a replica's server: ``python -m multipaxos.joining.background DIRECTORY``.
+A replica's server or proxy: ``python -m multipaxos.joining.background DIRECTORY [proxy]``.
 
 Several of the program's processes may start it at once. Only the first gets the lock, and the
 others exit before they have imported anything large. The exit code is never 3 or 4, because
@@ -9,13 +9,17 @@ gunicorn stops if it reaps such a child.
 import json
 import os
 import signal
+import socket
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from threading import Thread
+from typing import Any, TypeVar
 
 from multipaxos.joining.directory import (
+    PROXY_LOCKS,
     SERVER,
     USERS,
     Locks,
@@ -26,22 +30,29 @@ from multipaxos.joining.directory import (
 )
 from multipaxos.system.clock import boot_seconds
 
+T = TypeVar("T")
+
 ORDER_VARIABLE = "MULTIPAXOS_JOINED"
 """Holds the settings as JSON. Other users could read the secrets in a command line."""
 LOOK_SECONDS = 0.5
 LINGER_SECONDS = 5.0
 """How long the server outlasts the last process that wants it. That carries it through a reload."""
+PORT_SECONDS = 2.0
+"""Within this time, the proxy of a deleted directory gives up its port."""
 LOCK_ATTEMPTS, LOCK_PAUSE_SECONDS = 10, 0.05
 """A process of the program holds the server's lock for a moment, while it writes the files."""
 
 
 def main() -> int:
-    """Run the server, unless the directory has one already; return the exit code."""
+    """Run the server or the proxy, unless the directory has it already; return the exit code."""
     _leave_the_program()
     directory, order = Path(sys.argv[1]), json.loads(os.environ.pop(ORDER_VARIABLE))
+    return (_run_proxy if "proxy" in sys.argv[2:] else _run_server)(directory, order)
+
+
+def _run_server(directory: Path, order: dict[str, Any]) -> int:
     locks = Locks(directory)
-    # A program that is process 1 of its container would adopt an orphan, and never reap it.
-    if not (_take_lock(locks) if os.getppid() == 1 else _take_lock_as_orphan(locks)):
+    if not _as_orphan(lambda: _take_lock(locks)):
         return 0
     fingerprint, failure = order["fingerprint"], read_status(directory).failure
     status = ServerStatus(
@@ -69,13 +80,45 @@ def _take_lock(locks: Locks) -> bool:
     return False
 
 
-def _take_lock_as_orphan(locks: Locks) -> bool:
+def _run_proxy(directory: Path, order: dict[str, Any]) -> int:
+    locks = Locks(directory, PROXY_LOCKS)
+    # A client that connects during the slow imports waits in the socket's backlog.
+    if (listener := _as_orphan(lambda: _take_port(locks, *order["address"]))) is None:
+        return 0
+    Thread(
+        target=_stop_when_unused, args=(locks, USERS + order["fingerprint"]), daemon=True
+    ).start()
+    from multipaxos.joining.proxy import serve  # noqa: PLC0415 - only the winner needs it
+
+    return serve(directory, order, listener)
+
+
+def _take_port(locks: Locks, host: str, port: int) -> socket.socket | None:
+    """Listen, and then take the lock, which so tells the program that the port is open."""
+    locks.open()
+    end = boot_seconds() + PORT_SECONDS
+    while not locks.has_server():
+        try:
+            listener = socket.create_server((host, port), backlog=socket.SOMAXCONN)
+        except OSError as error:
+            if boot_seconds() >= end:
+                why = os.strerror(error.errno or 0)
+                sys.exit(f"the proxy of redis_url cannot listen at {host}:{port}: {why}")
+            time.sleep(LOCK_PAUSE_SECONDS)
+        else:
+            return listener if locks.take(SERVER) else None
+    return None
+
+
+def _as_orphan(claim: Callable[[], T]) -> T | None:
     """
-    Fork, and try the lock in the child. Return False in the parent, which then exits.
+    Fork, and return the result of *claim* in the child. The parent gets None, and then exits.
 
     A program that waits for all its children would otherwise wait for the server, and the server
     for the program.
     """
+    if os.getppid() == 1:
+        return claim()  # A program that is process 1 would adopt an orphan, and never reap it.
     reading, writing = os.pipe()
     with os.fdopen(reading, "rb") as from_child, os.fdopen(writing, "wb") as to_parent:
         if os.fork():
@@ -83,11 +126,11 @@ def _take_lock_as_orphan(locks: Locks) -> bool:
             if not from_child.read():
                 with suppress(ChildProcessError):  # The program may have passed on SIG_IGN.
                     os.wait()  # The child has lost, and a container may have no init to reap it.
-            return False
-        if has_lock := _take_lock(locks):
+            return None
+        if claimed := claim():
             os.setsid()
             to_parent.write(b"won")
-        return has_lock
+        return claimed
 
 
 def _leave_the_program() -> None:
@@ -106,6 +149,8 @@ def _stop_when_unused(locks: Locks, users: int) -> None:
         time.sleep(LOOK_SECONDS)
         if locks.take(users):
             locks.release(users)
+            if os.fstat(locks.descriptor).st_nlink == 0:
+                break  # The directory was deleted, so no process can come back to it.
         else:
             used_at = boot_seconds()
     os.kill(os.getpid(), signal.SIGTERM)

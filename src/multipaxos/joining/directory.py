@@ -3,7 +3,7 @@ A replica's directory: the locks and files through which its processes cooperate
 
 All locks are bytes of one file, taken with ``lockf``. Such a lock ends with its process, and a
 forked child does not inherit it. But closing any descriptor of the file releases all the locks of a
-process, so each process has only one :class:`Locks` for a directory.
+process, so each process has only one :class:`Locks` for a file.
 """
 
 import errno
@@ -25,6 +25,8 @@ USERS = 2
 
 CONFIG, LOG, STATUS, OWNER = "cluster.toml", "server.log", "server.note", "replica"
 """The names of the files. The owner is the entry to which the directory belongs."""
+PROXY_LOCKS = "proxy.lock"
+"""A second file of locks, in which the proxy takes the place of the server."""
 CERTIFICATE = "replica.pem"
 """The server's certificate and key. Each start of the server makes new ones."""
 STOPPED_SUFFIX = ".stopped"
@@ -34,10 +36,11 @@ STOPPED_SUFFIX = ".stopped"
 class Locks:
     """The locks of this process in *directory*. No method waits."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, name: str = "join.lock") -> None:
         """Open nothing yet."""
-        self._path = directory / "join.lock"
+        self._path = directory / name
         self._opened: tuple[int, os.stat_result] | None = None
+        self._wanted: int | None = None
 
     def open(self) -> None:
         """Open the file. Open it again if it was deleted, or if the program has closed it."""
@@ -46,8 +49,12 @@ class Locks:
             with suppress(OSError):
                 if all(os.path.samestat(identity, os.stat(it)) for it in (descriptor, self._path)):  # noqa: PTH116
                     return
+        directory = self._path.parent
+        # Root would leave files behind that the directory's user cannot open.
+        if os.geteuid() == 0 and directory.exists() and directory.stat().st_uid != 0:
+            raise PermissionError(f"{directory} belongs to another user: run as that user")
         # The old descriptor is not closed, because its number may belong to another file by now.
-        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
         self._opened = descriptor, os.fstat(descriptor)
 
@@ -72,6 +79,14 @@ class Locks:
         """Unlock *byte*, if this process has locked it."""
         if self._opened is not None:
             fcntl.lockf(self.descriptor, fcntl.LOCK_UN, 1, byte)
+
+    def want(self, fingerprint: int | None) -> None:
+        """Show that this process wants the server with these settings, and no other server."""
+        before, self._wanted = self._wanted, fingerprint
+        if before is not None and before != fingerprint:
+            self.release(USERS + before)
+        if fingerprint is not None:
+            self.take(USERS + fingerprint, is_shared=True)
 
     def has_server(self) -> bool:
         """Tell whether another process has the lock SERVER. Asking does not disturb a start."""

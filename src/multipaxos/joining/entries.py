@@ -15,7 +15,7 @@ from multipaxos.configuration.config import ServerConfig
 from multipaxos.configuration.limits import is_uid
 
 CLIENT_PORT = 7001
-PEER_PORT_OFFSET = 100
+PEER_PORT_OFFSET, PROXY_PORT_OFFSET = 100, 200
 UID_NAME_LENGTH, UID_DIGEST_LENGTH = 9, 6
 
 

@@ -7,6 +7,7 @@ releases must derive the same keys, so the derivation must never change.
 """
 
 import hmac
+import os
 
 from multipaxos.configuration import cluster_key
 from multipaxos.configuration.certificates import Pair, derive_ca, issue
@@ -77,3 +78,15 @@ def certificate(settings: Settings, own: Entry | None) -> bytes:
     """Return a certificate with its key. A client's certificate is valid for no real host."""
     uid, host = (own.uid, own.host) if own else ("client", "client.invalid")
     return b"".join(issue(_ca(settings.secrets[0]), uid, [host], expires=False))
+
+
+def client_keys(settings: Settings) -> tuple[str, str]:
+    """Return the certificates that a client trusts, and its own certificate with its key."""
+    return trusted(settings).decode(), certificate(settings, None).decode()
+
+
+def proxy_passwords(settings: Settings) -> list[str]:
+    """Return the proxy's password for each secret."""
+    # Two private clusters may have the same port and secret, and must not mix their data.
+    place = os.fsencode(settings.directory.resolve()).hex() if settings.is_private else ""
+    return [_derived(it, f"multipaxos join: proxy {place}").hex() for it in settings.secrets]

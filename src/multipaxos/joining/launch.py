@@ -1,4 +1,4 @@
-"""Starts the background process of a server, and reaps it."""
+"""Starts the background process of a server or a proxy, and reaps it."""
 
 import json
 import os
@@ -10,6 +10,7 @@ from os import posix_spawn, waitpid
 from multipaxos.joining import background
 from multipaxos.joining.directory import LOG
 from multipaxos.joining.entries import Entry
+from multipaxos.joining.files import client_keys, proxy_passwords
 from multipaxos.joining.program import interpreter, module_path
 from multipaxos.joining.settings import Settings
 
@@ -17,11 +18,24 @@ NOT_INHERITED = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_")
 """The server gets no variable that begins like this. Those variables are meant for the program."""
 
 
-def launch(settings: Settings, own: Entry) -> int:
+def launch_server(settings: Settings, own: Entry) -> int:
     """Start the server of *own*, and return the id of the child to reap. Raises OSError."""
-    order = {
+    return _launch(settings, own)
+
+
+def launch_proxy(settings: Settings) -> int:
+    """Start the replica's proxy, and return the id of the child to reap. Raises OSError."""
+    # The library that derives the keys would take a fifth of the proxy's memory.
+    derived = {"keys": client_keys(settings), "passwords": proxy_passwords(settings)}
+    return _launch(
+        settings, settings.me, "proxy", address=settings.proxy_address.endpoint, **derived
+    )
+
+
+def _launch(settings: Settings, own: Entry | None, *role: str, **more: object) -> int:
+    order = more | {
         "fingerprint": settings.fingerprint,
-        "own": astuple(own),
+        "own": own and astuple(own),
         "entries": [*map(astuple, settings.entries)],
         "secrets": settings.secrets,
         "tuning": settings.tuning,
@@ -38,7 +52,7 @@ def launch(settings: Settings, own: Entry) -> int:
         (os.POSIX_SPAWN_DUP2, 1, 2),
     ]
     python = interpreter()
-    words = [python, "-P", "-m", background.__name__, str(settings.directory)]
+    words = [python, "-P", "-m", background.__name__, str(settings.directory), *role]
     # Popen would wait for a pipe to close, which a worker that is forked meanwhile keeps open.
     return posix_spawn(python, words, variables, file_actions=streams, setsigmask=())
 

@@ -17,6 +17,7 @@ from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import SERVERS_MAX
 from multipaxos.joining.directory import read_status
 from multipaxos.joining.entries import Entry, read_entry
+from multipaxos.joining.files import client_keys
 from multipaxos.joining.identity import NoVoter, check_startable, check_writable, find_own
 from multipaxos.joining.settings import CLUSTER, STOPPED_VARIABLE, VARIABLES, Settings
 from multipaxos.joining.tls import DerivedContext
@@ -43,7 +44,9 @@ def check_ready(settings: Settings, timeout_seconds: float) -> str:
         raise NotReadyError(f"{own.reason}. If it is only a client, set {VARIABLES['me']}")
     if isinstance(own, NoVoter) and settings.me is not None:
         return f"this replica is only a client, because {own.reason}"
-    ask = partial(_ask, DerivedContext(settings).open_socket, timeout_seconds)
+    ask = partial(
+        _ask, DerivedContext(settings, *client_keys(settings)).open_socket, timeout_seconds
+    )
     answers = _ask_all(ask, settings.entries)
     # While voters are being removed, the list lacks some of them.
     addresses = [at for uid, at in _voters(answers).items() if at and uid not in answers]

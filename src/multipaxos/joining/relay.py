@@ -46,7 +46,7 @@ def _relay(line: str) -> None:
         record = json.loads(line)
         level, text = LEVELS.get(record["level"]), str(record["text"])
         if record["event"] != "message":
-            text = f"server {record['server']}: {text}"
+            text = f"server {record['server']}: {text}".replace("server proxy:", "proxy:", 1)
     except (ValueError, KeyError, TypeError):
         level, text = logging.ERROR, line  # Python itself has printed this, as in a traceback.
     if level is not None:

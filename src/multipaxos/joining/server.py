@@ -25,12 +25,8 @@ LOOKUP_SECONDS = 1.0
 
 def serve(directory: Path, order: Mapping[str, Any], status: ServerStatus, locks: Locks) -> int:
     """Write the files for the settings in *order*, run their server, and return its exit code."""
-    own, entries = Entry(*order["own"]), tuple(Entry(*each) for each in order["entries"])
-    # A process of release 0.10.0 sends neither, and may outlast an update of the package.
-    tuning, metrics = order.get("tuning", {}), order.get("metrics")
-    settings = Settings(
-        entries=entries, me=own, secrets=order["secrets"], directory=directory, tuning=tuning
-    )
+    settings = Settings.from_order(directory, order)
+    own, entries = Entry(*order["own"]), settings.entries
     check_owner(directory, own)
     write_files(settings, own)
     others = [entry for entry in entries if entry != own]
@@ -39,8 +35,8 @@ def serve(directory: Path, order: Mapping[str, Any], status: ServerStatus, locks
         uid=own.uid,
         directory=directory,
         is_master=True,
-        without=() if tuning.get(LEASE_READS, True) else ("reads",),
-        metrics=Address(**metrics) if metrics else None,
+        without=() if settings.tuning.get(LEASE_READS, True) else ("reads",),
+        metrics=settings.metrics,
         listen=_where_to_listen(own, others),
         log_format="json",
         is_quiet=True,

@@ -9,12 +9,12 @@ from dataclasses import dataclass, field
 from hashlib import sha256
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, Self, TypeAlias, TypeVar
 
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.config import SERVERS_MAX, Config
 from multipaxos.configuration.in_code import mistakes_in
-from multipaxos.joining.entries import Entry, named_like_this_host, read_entry
+from multipaxos.joining.entries import PROXY_PORT_OFFSET, Entry, named_like_this_host, read_entry
 from multipaxos.joining.program import is_frozen
 from multipaxos.joining.tuning import read_tuning
 from multipaxos.system.files import atomic_file
@@ -41,6 +41,11 @@ VARIABLES = {
     "settings": "MULTIPAXOS_SETTINGS",
 }
 STOPPED_VARIABLE = "MULTIPAXOS_STOPPED"
+ISOLATED_VARIABLE = "MULTIPAXOS_ISOLATED"
+"""Holds the port and the directory of a test run's private cluster, with a space between them."""
+
+isolated = os.environ.get(ISOLATED_VARIABLE, "")
+"""That variable. This copy outlasts a test that clears the environment."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -62,6 +67,25 @@ class Settings:
     """Whether the operator wants no server to run."""
     release: str = ""
     """The release of this package, as it was when the process joined."""
+
+    @classmethod
+    def from_order(cls, directory: Path, order: Mapping[str, Any]) -> Self:
+        """Return the settings that ``launch`` has sent to a background process."""
+        return cls(
+            entries=tuple(Entry(*each) for each in order["entries"]),
+            me=order["own"] and Entry(*order["own"]),
+            secrets=tuple(order["secrets"]),
+            directory=directory,
+            # A process of release 0.10.0 sends neither, and may outlast an update of the package.
+            metrics=Address(**order["metrics"]) if order.get("metrics") else None,
+            tuning=order.get("tuning", {}),
+        )
+
+    @property
+    def proxy_address(self) -> Address:
+        """Where the proxy of ``redis_url`` listens. Raises ConfigError."""
+        port = (self.me or self.entries[0]).port + PROXY_PORT_OFFSET
+        return parse_address(f"127.0.0.1:{port}", f"the replica's port plus {PROXY_PORT_OFFSET}")
 
     @property
     def is_private(self) -> bool:
@@ -86,6 +110,8 @@ def read_settings(
     settings: Mapping[str, float] | None = None,
 ) -> Settings:
     """Return the settings for these arguments of ``join``, or raise ConfigError or OSError."""
+    if isolated:
+        return _for_tests(*isolated.split(" ", 1))
     entries = _given("peers", peers, _read_entries)
     if entries is None:
         # With a default, a forgotten variable would give each replica a cluster of its own.
@@ -118,6 +144,12 @@ def read_settings(
         is_stopped=_is_stopped(),
         release="" if is_frozen() else version("multipaxos"),
     )
+
+
+def _for_tests(port: str, directory: str) -> Settings:
+    """Ignore all arguments and variables, because any of them may lead to production."""
+    own, path = Entry("127.0.0.1", int(port)), Path(directory)
+    return Settings(entries=(own,), me=own, secrets=_kept_secret(path), directory=path)
 
 
 def _given(name: str, argument: object, read: Callable[[Any, str], T]) -> T | None:

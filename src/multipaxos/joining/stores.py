@@ -1,31 +1,35 @@
-"""``join`` and ``join_async``: a store whose servers are the program's own replicas."""
+"""``join`` and ``join_async``: a store whose servers are the program's replicas, and its URL."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
-from multipaxos.client.base_value import TIMEOUT_SECONDS
+from multipaxos.client.base_value import TIMEOUT_SECONDS, BaseValue
 from multipaxos.client.blocking import BlockingShell
-from multipaxos.client.chain_record import ChainRecord
 from multipaxos.client.errors import BadArgumentError
 from multipaxos.client.master_route import MasterRoute
 from multipaxos.client.pool import Pool
-from multipaxos.client.servers import Identity, Servers, check_timeout
+from multipaxos.client.servers import check_timeout
 from multipaxos.client.shell import Shell
 from multipaxos.client.tls import Context
 from multipaxos.client.value import Value
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.directory import CONFIG
-from multipaxos.joining.program import check_uwsgi
-from multipaxos.joining.settings import CLUSTER, Settings, Texts, read_settings
+from multipaxos.joining.files import client_keys, proxy_passwords
+from multipaxos.joining.program import check_uwsgi, is_frozen
+from multipaxos.joining.settings import Settings, Texts, read_settings
 from multipaxos.joining.supervisor import Supervisor
-from multipaxos.joining.tls import DerivedContext
+from multipaxos.joining.tls import DerivedContext, servers_of
 
 if TYPE_CHECKING:
     from multipaxos.client.async_value import AsyncValue
 
-_supervisors: dict[Path, Supervisor] = {}
+S = TypeVar("S", bound=BaseValue)
+
+LAST_DATABASE = 15
+
+supervisors: dict[Path, Supervisor] = {}
 """This process's supervisor for each directory. A second would release the locks of the first."""
 
 
@@ -64,10 +68,7 @@ def join(
     """
     seconds = check_timeout(timeout_seconds)
     read = partial(read_settings, peers, me, secret, directory, metrics=metrics, settings=settings)
-    pool = _pool(lambda tls: BlockingShell(tls.open_socket), read)
-    store = Value(pool, timeout_seconds=seconds)
-    store._is_joined = True  # noqa: SLF001 - only this function may say so
-    return store
+    return _join(Value, lambda tls: BlockingShell(tls.open_socket), read, seconds)
 
 
 def join_async(
@@ -90,37 +91,70 @@ def join_async(
 
     seconds = check_timeout(timeout_seconds)
     read = partial(read_settings, peers, me, secret, directory, metrics=metrics, settings=settings)
-    pool = _pool(lambda tls: AsyncShell(tls.open_streams), read)
-    return AsyncValue(pool, timeout_seconds=seconds)
+    return _join(AsyncValue, lambda tls: AsyncShell(tls.open_streams), read, seconds)
 
 
-def _pool(make_shell: Callable[[Context], Shell], read: Callable[[], Settings]) -> Pool:
-    """Make this process a part of its replica, and return a pool that is not connected yet."""
-    try:
+def redis_url(store: "Value | AsyncValue", *, database: int = 1) -> str:
+    """
+    Return a ``redis://`` URL, with a password, for a *database* of the cluster of *store*.
+
+    *store* must come from :func:`join` or :func:`join_async`. The first call starts a proxy on this
+    replica's loopback, which is kept running like a voter's server. The call waits only for the
+    proxy's port, and not for the cluster. If the proxy cannot start, the log says why.
+
+    *database* is 1 to 15, because database 0 holds the dicts and locks. Raises BadArgumentError.
+    """
+    pool = getattr(store, "_pool", None)
+    supervisor = next((each for each in [*supervisors.values()] if each.serves(pool)), None)
+    if pool is None or supervisor is None or pool.is_closed:
+        raise BadArgumentError("redis_url needs an open store from join or join_async")
+    if type(database) is not int or not 1 <= database <= LAST_DATABASE:
+        raise BadArgumentError(
+            f"database must be a number from 1 to {LAST_DATABASE}, not {database!r}. Database 0 "
+            "holds the dicts and locks, which clearing a cache would delete"
+        )
+    if is_frozen():
+        raise BadArgumentError("a frozen program has no Python with which to start a proxy")
+    with _as_bad_arguments():
+        settings = supervisor.start_proxy()
+        return f"redis://:{proxy_passwords(settings)[0]}@{settings.proxy_address}/{database}"
+
+
+def _join(
+    kind: type[S],
+    make_shell: Callable[[Context], Shell],
+    read: Callable[[], Settings],
+    seconds: float,
+) -> S:
+    """Make this process a part of its replica, and return a store that is not connected yet."""
+    with _as_bad_arguments():
         check_uwsgi()
         settings = read()
-        servers, tls = _servers(settings), DerivedContext(settings)
-        pool = Pool(
-            name="client",
-            servers=servers,
-            password=None,
-            route=MasterRoute(servers.given),
-            make_shell=lambda: make_shell(tls),
-        )
-        key = settings.directory.resolve()
-        supervisor = _supervisors.get(key) or _supervisors.setdefault(key, Supervisor(settings))
+        pool, key = _pool(make_shell, settings), settings.directory.resolve()
+        supervisor = supervisors.get(key) or supervisors.setdefault(key, Supervisor(settings))
         supervisor.use(settings, pool)
+    pool.servers.explain = supervisor.explain
+    store = kind(pool, timeout_seconds=seconds)
+    store._make_pool = partial(_pool, make_shell, settings)  # noqa: SLF001 - only join sets it
+    return store
+
+
+def _pool(make_shell: Callable[[Context], Shell], settings: Settings) -> Pool:
+    servers, tls = servers_of(settings), DerivedContext(settings, *client_keys(settings))
+    return Pool(
+        name="client",
+        servers=servers,
+        password=None,
+        route=MasterRoute(servers.given),
+        make_shell=lambda: make_shell(tls),
+    )
+
+
+@contextmanager
+def _as_bad_arguments() -> Iterator[None]:
+    try:
+        yield
     except ConfigError as error:
         raise BadArgumentError(str(error)) from None
     except OSError as error:
         raise BadArgumentError(f"the replica's directory cannot be used: {error}") from error
-    servers.explain = supervisor.explain
-    return pool
-
-
-def _servers(settings: Settings) -> Servers:
-    nearest_first = sorted(settings.entries, key=lambda entry: entry != settings.me)
-    identities = {(e.host, e.port): Identity(CLUSTER, e.uid) for e in nearest_first}
-    # A container's home directory does not last, so the record is kept with the state.
-    record = ChainRecord(settings.directory / CONFIG, identities, writes_beside=True)
-    return Servers(tuple(identities), identities, record, uses_dns=True)

@@ -7,7 +7,6 @@ would inherit.
 
 import _thread
 import logging
-import os
 import time
 from contextlib import suppress
 from math import inf
@@ -15,7 +14,7 @@ from weakref import WeakSet
 
 from multipaxos.client.pool import Pool
 from multipaxos.configuration.address import ConfigError
-from multipaxos.joining.directory import LOG, RELAY, SERVER, USERS, Locks, own_network, read_status
+from multipaxos.joining.directory import LOG, RELAY, SERVER, Locks, own_network, read_status
 from multipaxos.joining.entries import Entry, listed
 from multipaxos.joining.files import write_files
 from multipaxos.joining.identity import (
@@ -26,7 +25,8 @@ from multipaxos.joining.identity import (
     find_own,
     owner_of,
 )
-from multipaxos.joining.launch import has_ended, launch
+from multipaxos.joining.launch import has_ended, launch_server
+from multipaxos.joining.proxy_supervisor import ProxySupervisor
 from multipaxos.joining.relay import relay_log
 from multipaxos.joining.settings import STOPPED_VARIABLE, Settings
 from multipaxos.system.clock import boot_seconds
@@ -61,8 +61,7 @@ class Supervisor:
         self._thread: object = None
         """Stands for the one thread that may go on."""
         self._children: list[int] = []
-        self._wanted: int | None = None
-        """The byte whose lock shows which server this process wants."""
+        self._proxy = ProxySupervisor(self._directory)
         self._has_server = self._is_relay = self._has_launched = False
         self._adopt(settings)
         tell_after_fork(self)
@@ -83,7 +82,7 @@ class Supervisor:
         try:
             if settings.me is not None and settings.me in settings.entries:
                 check_owner(self._directory, settings.me)
-            self._open_locks()
+            self._locks.open()
             self._write_files_for_commands(settings)
         except (NotADirectoryError, FileExistsError):
             raise
@@ -94,6 +93,21 @@ class Supervisor:
         self._pools.add(pool)
         self._newest_pool = pool
         self._start_thread()
+
+    def serves(self, pool: object) -> bool:
+        """Tell whether *pool* belongs to one of this replica's stores."""
+        return pool in self._pools
+
+    def start_proxy(self) -> Settings:
+        """Keep a proxy running from now on, and return its settings. Raises ConfigError."""
+        self._proxy.start(self._settings)
+        return self._settings
+
+    def stop(self) -> None:
+        """Leave the replica at once, although stores are still open."""
+        self._thread = None
+        self._pools.clear()
+        self._leave()
 
     def after_fork(self) -> None:
         """Take part as another process: neither the locks nor the thread were inherited."""
@@ -120,12 +134,6 @@ class Supervisor:
             finally:
                 self._locks.release(SERVER)
 
-    def _open_locks(self) -> None:
-        # Root would leave files behind that the directory's user cannot open.
-        if os.geteuid() == 0 and self._directory.exists() and self._directory.stat().st_uid != 0:
-            raise PermissionError(f"{self._directory} belongs to another user: run as that user")
-        self._locks.open()
-
     def _is_used(self) -> bool:
         return not all(pool.is_closed for pool in tuple(self._pools))
 
@@ -141,6 +149,7 @@ class Supervisor:
             self._children = [child for child in self._children if not has_ended(child)]
             try:
                 if self._is_used():
+                    self._proxy.take_turn(self._settings)
                     self._take_turn()
                 elif self._leave():
                     return
@@ -152,7 +161,7 @@ class Supervisor:
 
     def _take_turn(self) -> None:
         try:
-            self._open_locks()
+            self._locks.open()
         except OSError:
             if boot_seconds() >= self._look_at and self._find_own(by_anybody=True):
                 raise
@@ -165,7 +174,7 @@ class Supervisor:
                 relay_log(self._directory, self._locks, skips=not (was_relay or self._has_server))
         if self._settings.is_stopped:
             raise ConfigError(f"{STOPPED_VARIABLE} is set")
-        self._want(USERS + self._settings.fingerprint)
+        self._locks.want(self._settings.fingerprint)
         if self._has_server != had_server:
             self._note_change()
         if self._has_server and self._own is not None:
@@ -175,17 +184,10 @@ class Supervisor:
 
     def _leave(self) -> bool:
         """Give up the locks; return whether no child is left for this process to reap."""
-        self._want(None)
+        self._locks.want(None)
         self._locks.release(RELAY)
         self._is_relay = False
-        return not self._children
-
-    def _want(self, byte: int | None) -> None:
-        before, self._wanted = self._wanted, byte
-        if before is not None and before != byte:
-            self._locks.release(before)
-        if byte is not None:
-            self._locks.take(byte, is_shared=True)
+        return self._proxy.leave() and not self._children
 
     def _note_change(self) -> None:
         """Take note that a server has appeared, or has gone."""
@@ -224,7 +226,7 @@ class Supervisor:
             check_startable(self._directory, own)
             self._trouble, self._has_launched = "", True
             self._back_off()
-            self._children.append(launch(self._settings, own))
+            self._children.append(launch_server(self._settings, own))
 
     def _find_own(self, *, by_anybody: bool = False) -> Entry | None:
         """Find out and log which entry this replica is; return None if it is only a client."""

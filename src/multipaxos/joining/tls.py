@@ -1,5 +1,6 @@
 """The TLS connections from the processes of a replica to the servers."""
 
+import codecs
 import os
 import ssl
 import tempfile
@@ -8,11 +9,11 @@ from typing import TYPE_CHECKING
 
 from typing_extensions import override
 
-from multipaxos.client.servers import Endpoint
+from multipaxos.client.chain_record import ChainRecord
+from multipaxos.client.servers import Endpoint, Identity, Servers
 from multipaxos.client.tls import Context
-from multipaxos.joining.directory import CERTIFICATE
-from multipaxos.joining.files import certificate, trusted
-from multipaxos.joining.settings import Settings
+from multipaxos.joining.directory import CERTIFICATE, CONFIG
+from multipaxos.joining.settings import CLUSTER, Settings
 
 if TYPE_CHECKING:
     from multipaxos.client.asynchronous import Streams
@@ -22,51 +23,64 @@ OTHER_DIRECTORY = (
 )
 
 
+def servers_of(settings: Settings) -> Servers:
+    """Return the servers to connect to."""
+    nearest_first = sorted(settings.entries, key=lambda entry: entry != settings.me)
+    identities = {(e.host, e.port): Identity(CLUSTER, e.uid) for e in nearest_first}
+    # A container's home directory does not last, so the record is kept with the state.
+    record = ChainRecord(settings.directory / CONFIG, identities, writes_beside=True)
+    return Servers(tuple(identities), identities, record, uses_dns=True)
+
+
 class DerivedContext(Context):
     """A TLS context from the secrets. The server's files will not do: they may have old secrets."""
 
-    def __init__(self, settings: Settings) -> None:
-        """Raise OSError if no context can be made."""
-        self._settings = settings
-        self._made: tuple[int, ssl.SSLContext] | None = None
-        # This imports more modules. If a thread did that, a child forked meanwhile would hang.
+    def __init__(self, settings: Settings, trusted: str, own: str) -> None:
+        """Use the *trusted* certificates, and an *own* certificate with its key. Raises OSError."""
+        self._settings, self._trusted, self._own = settings, trusted, own
+        self._made: tuple[object, ssl.SSLContext] | None = None
+        # These import more modules. If a thread did that, a child forked meanwhile would hang.
         self._make()
+        codecs.lookup("idna")
 
     @override
     def current(self) -> ssl.SSLContext:
         # Each process makes its own context, after gevent has patched ssl.
-        if self._made is None or self._made[0] != os.getpid():
-            self._made = os.getpid(), self._make()
+        maker = os.getpid(), ssl.SSLContext
+        if self._made is None or self._made[0] != maker:
+            self._made = maker, self._make()
         return self._made[1]
 
     @override
     def open_socket(self, server: Endpoint, timeout_seconds: float) -> ssl.SSLSocket:
         opened = super().open_socket(server, timeout_seconds)
-        if self._is_of_other_directory(opened):
+        if why := self.why_unwanted(opened):
             opened.close()
-            raise ConnectionError(OTHER_DIRECTORY)
+            raise ConnectionError(why)
         return opened
 
     @override
     async def open_streams(self, server: Endpoint) -> "Streams":
         reader, writer = await super().open_streams(server)
-        if self._is_of_other_directory(writer.get_extra_info("ssl_object")):
+        if why := self.why_unwanted(writer.get_extra_info("ssl_object")):
             writer.transport.abort()
-            raise ConnectionError(OTHER_DIRECTORY)
+            raise ConnectionError(why)
         return reader, writer
 
-    def _is_of_other_directory(self, connection: ssl.SSLSocket | ssl.SSLObject) -> bool:
-        """Tell whether a private cluster's port is taken by another project with this secret."""
+    @override
+    def why_unwanted(self, connection: ssl.SSLSocket | ssl.SSLObject) -> str:
+        """Object if a private cluster's port is taken by another project with this secret."""
         if not self._settings.is_private:
-            return False
+            return ""
         shown = ssl.DER_cert_to_PEM_cert(connection.getpeercert(binary_form=True) or b"")
         with suppress(OSError):
-            return shown.encode() not in (self._settings.directory / CERTIFICATE).read_bytes()
-        return True
+            if shown.encode() in (self._settings.directory / CERTIFICATE).read_bytes():
+                return ""
+        return OTHER_DIRECTORY
 
     def _make(self) -> ssl.SSLContext:
-        context = ssl.create_default_context(cadata=trusted(self._settings).decode())
-        own = certificate(self._settings, None)
+        context = ssl.create_default_context(cadata=self._trusted)
+        own = self._own.encode()
         # The module ssl takes a private key only from a file. On Linux, that file needs no disk.
         with (
             suppress(AttributeError, OSError),

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from multipaxos.client.servers import Servers
-from multipaxos.client.tls import RenewedContext
+from multipaxos.client.tls import Context, RenewedContext
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.tls_files import TlsFiles
 from multipaxos.front_end.log import Log
@@ -23,7 +23,7 @@ class Access:
     """What the proxy's configuration and its files say."""
 
     servers: Servers
-    tls: TlsFiles | None
+    tls: TlsFiles | Context | None
     own: Credentials = field(repr=False)
     """
     The proxy's own user and password. The proxy uses them only to check the servers' health, never
@@ -42,7 +42,7 @@ class AccessWatch:
         """
         self._access, self._reread, self._log = first, reread, log
         self._servers = first.servers
-        self.tls = None if first.tls is None else RenewedContext(first.tls)
+        self.tls = _context_of(first)
         """The TLS context for new connections; None if they are not encrypted."""
         self.trouble = ""
         """Why the newest files are not in use; empty if they are."""
@@ -68,7 +68,7 @@ class AccessWatch:
     def _take(self, access: Access, proxy: Proxy) -> None:
         before = self._access
         if access.tls != before.tls:
-            self.tls = None if access.tls is None else RenewedContext(access.tls)
+            self.tls = _context_of(access)
         if access.own != before.own:
             proxy.take_login(access.own)
             self._log.note("reloaded", "has reloaded its own login")
@@ -76,5 +76,9 @@ class AccessWatch:
         if access.servers.given != self._servers.given:
             self._servers.replace_given(access.servers)
             self._log.note("reloaded", "has reloaded the servers' addresses")
-        if self.tls is not None and self.tls.reload():
+        if isinstance(self.tls, RenewedContext) and self.tls.reload():
             self._log.note("reloaded", "has reloaded its files for TLS")
+
+
+def _context_of(access: Access) -> Context | None:
+    return RenewedContext(access.tls) if isinstance(access.tls, TlsFiles) else access.tls

@@ -5,7 +5,7 @@ An account has its own connections to the servers, which log in with the same us
 its clients.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from typing import Any
@@ -48,11 +48,22 @@ ASK_A_SERVER = resp.error("ERR this is a proxy for plain Redis clients: send tha
 
 
 @dataclass(frozen=True, kw_only=True)
+class Guard:
+    """What the proxy itself demands of its clients, if the servers have no users to do that."""
+
+    passwords: tuple[bytes, ...] = field(default=(), repr=False)
+    """With any of these passwords, a client gets the rights of the proxy's certificate."""
+    refused: Mapping[str, str] = field(default_factory=dict)
+    """The error for each command that no client may send."""
+
+
+@dataclass(frozen=True, kw_only=True)
 class Shared:
     """What all accounts of a proxy share."""
 
     around: Surroundings
     """The clock, the log and the means to reach the servers."""
+    guard: Guard
     connections_max: int
     budget: Budget[Any]
     statistics: Statistics
@@ -138,6 +149,7 @@ class Account:
             machine=Dictionary(),
             value_bytes_max=VALUE_LIMIT_DEFAULT,
             connections_max=shared.connections_max,
+            refused=shared.guard.refused,
         )
         self.port = ClientPort(
             self,

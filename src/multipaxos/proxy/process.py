@@ -28,6 +28,7 @@ from multipaxos.loop.lean_reactor import import_reactor
 from multipaxos.loop.long_work import SWITCH_SECONDS
 from multipaxos.loop.timers import use_boot_time
 from multipaxos.proxy.access import REREAD_SECONDS, Access, AccessWatch
+from multipaxos.proxy.account import Guard
 from multipaxos.proxy.proxy import Proxy
 from multipaxos.proxy.server_connection import Receiver, Surroundings, Wire
 from multipaxos.proxy.wires import TcpWire, TlsWire
@@ -64,6 +65,9 @@ class ProxyOptions:
     timeout_seconds: float
     log_format: str
     ends_with_input: bool
+    guard: Guard | None = None
+    listener: socket.socket | None = None
+    """A socket that already listens at the address."""
 
 
 class _Log:
@@ -108,6 +112,7 @@ class ProxyProcess:
         self._proxy = Proxy(
             around,
             own=options.access.own,
+            guard=options.guard,
             connections_max=allowed_connections(CONNECTIONS_MAX),
             make_worker=lambda at: IoWorker(at.port) if hasattr(select, "epoll") else None,
         )
@@ -117,7 +122,12 @@ class ProxyProcess:
 
             readings: Any = ProxyReadings(self._proxy, self._watch)
             self._listen(options.metrics, HttpPort(readings, reactor=reactor))
-        self._listening = self._listen(options.listen, self._proxy)
+        if options.listener is None:
+            self._listening = self._listen(options.listen, self._proxy)
+        else:
+            with options.listener as given:  # Twisted makes a copy.
+                given.setblocking(False)  # noqa: FBT003
+                self._listening = reactor.adoptStreamPort(given.fileno(), given.family, self._proxy)
 
     def run(self) -> None:
         """

@@ -25,7 +25,7 @@ from multipaxos.front_end.port.connection import ClientConnection
 from multipaxos.front_end.port.context import CONNECTIONS_MAX
 from multipaxos.front_end.statistics import Statistics
 from multipaxos.loop.reactor import Timeout
-from multipaxos.proxy.account import Account, Shared
+from multipaxos.proxy.account import Account, Guard, Shared
 from multipaxos.proxy.passwords import Passwords
 from multipaxos.proxy.server_connection import Credentials, Surroundings
 from multipaxos.proxy.session import ProxySession
@@ -63,6 +63,7 @@ class Proxy(Factory):
         around: Surroundings,
         *,
         own: Credentials = (),
+        guard: Guard | None = None,
         connections_max: int = CONNECTIONS_MAX,
         make_worker: Callable[[Account], object] = lambda _: None,
     ) -> None:
@@ -71,6 +72,7 @@ class Proxy(Factory):
         budget = Budget[Any](bytes_max, methodcaller("evict"))
         self.shared = Shared(
             around=around,
+            guard=guard or Guard(),
             connections_max=connections_max,
             budget=budget,
             statistics=Statistics(around.log, around.clock),
@@ -189,7 +191,7 @@ class Proxy(Factory):
         return self.accounts.get(credentials)
 
     def _open_session(self, connection: ClientConnection) -> ProxySession:
-        return ProxySession(connection, self.accounts[()], self._passwords)
+        return ProxySession(connection, self.accounts[()], self._passwords, self.shared.guard)
 
     def _is_full(self) -> bool:
         return sum(account.is_admitted for account in self.accounts.values()) >= ACCOUNTS_MAX

@@ -8,10 +8,12 @@ connections to the servers.
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
+from hmac import compare_digest
 
 from typing_extensions import override
 
 from multipaxos.chain.links import Refused
+from multipaxos.configuration.users import DEFAULT_USER
 from multipaxos.front_end.back_end import Session
 from multipaxos.front_end.commands import resp
 from multipaxos.front_end.commands.actions import (
@@ -37,7 +39,7 @@ from multipaxos.front_end.requests.interface import OnOutcome
 from multipaxos.loop.reactor import Timeout
 from multipaxos.machines.commands.publishing import PUBLISHING
 from multipaxos.machines.keyspace.steps import Steps
-from multipaxos.proxy.account import ASK_A_SERVER, Account
+from multipaxos.proxy.account import ASK_A_SERVER, Account, Guard
 from multipaxos.proxy.feed import Change
 from multipaxos.proxy.passwords import Passwords
 from multipaxos.proxy.questions import forward, is_forwarded
@@ -51,16 +53,18 @@ NO_VERDICT = resp.error("CLUSTERDOWN not done: no server has checked this passwo
 class ProxySession(Session):
     """Serves one client of the proxy: handles its logins, and forwards commands such as INFO."""
 
-    def __init__(self, connection: ClientConnection, first: Account, passwords: Passwords) -> None:
+    def __init__(
+        self, connection: ClientConnection, first: Account, passwords: Passwords, guard: Guard
+    ) -> None:
         """
         Prepare to serve the client on *connection*.
 
         *first* is the account that the client uses until it logs in with a password. *passwords*
-        checks each login, and finds the account for it.
+        checks each login, and finds the account for it, unless *guard* has passwords.
         """
         self._connection, self._intake = connection, connection.intake
         self._account = self._first_account = first
-        self._passwords = passwords
+        self._passwords, self._own_passwords = passwords, guard.passwords
         self._switches = 0
         """
         How often the account had switched servers at the time of this transaction's first WATCH.
@@ -77,7 +81,7 @@ class ProxySession(Session):
         account = self._account
 
         def judged(error: resp.Reply) -> None:
-            login = account.login or STRANGER
+            login = STRANGER if self._own_passwords else account.login or STRANGER
             self._intake.become(self._intake.caller._replace(login=login, first_login=login))
             self._intake.use(account.port.rules)
             self._reply(error)
@@ -176,6 +180,14 @@ class ProxySession(Session):
 
     def _log_in(self, asked: LogIn) -> None:
         """Have the servers check the password in *asked*, and reply to the client."""
+        if self._own_passwords:
+            # These passwords are random and long, so guessing need not be slowed down.
+            is_right = any(compare_digest(asked.password, own) for own in self._own_passwords)
+            if is_right and asked.user == DEFAULT_USER:
+                self._enter(asked, self._first_account)
+            else:
+                self._reply(WRONG_PASSWORD)
+            return
         if len(asked.password) > STRANGERS_ARGUMENT_BYTES_MAX:
             # Refuse here, because a server would close the connection without answering such a long
             # password. The check would never end, and would block this user's later logins.
@@ -195,7 +207,7 @@ class ProxySession(Session):
             if login is STRANGER:
                 self._reply(WRONG_PASSWORD)
             else:
-                self._enter(asked)
+                self._enter(asked, self._passwords.account_for((asked.user, asked.password)))
 
         around = self._account.around
         attempt = Attempt(asked.user, asked.password, self._intake.caller.peer, checked)
@@ -203,9 +215,8 @@ class ProxySession(Session):
         timeout.set(around.clock, around.timeout_seconds, give_up)
         self._passwords.check(attempt)
 
-    def _enter(self, asked: LogIn) -> None:
+    def _enter(self, asked: LogIn, account: Account | None) -> None:
         """Move the client to the account of its login, once the servers have accepted the login."""
-        account = self._passwords.account_for((asked.user, asked.password))
         if account is None or (self._intake.caller.subscriptions and account is not self._account):
             self._reply(TOO_MANY_LOGINS if account is None else SUBSCRIBED)
             return

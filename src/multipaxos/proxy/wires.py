@@ -12,7 +12,7 @@ from twisted.internet.protocol import ClientCreator, Protocol, connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
 
-from multipaxos.client.tls import RenewedContext
+from multipaxos.client.tls import Context
 from multipaxos.client.tls_errors import why_refused
 from multipaxos.configuration.address import Address
 from multipaxos.loop.reactor import Timeout, send
@@ -102,13 +102,14 @@ class TlsWire(TcpWire):
 
     def __init__(
         self,
-        context: RenewedContext,
+        context: Context,
         reactor: Any,
         resolver: Resolver,
         server: Address,
         receiver: Receiver,
     ) -> None:
         """Start to connect, and verify the server's certificate with the TLS *context*."""
+        self._context = context
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.current().wrap_bio(
             self._incoming, self._outgoing, server_hostname=server.host
@@ -122,6 +123,9 @@ class TlsWire(TcpWire):
             with suppress(ssl.SSLWantReadError):
                 if self._early is not None:
                     self._tls.do_handshake()
+                    if why := self._context.why_unwanted(self._tls):
+                        self._receiver.receive_close(why)
+                        return
                     super()._establish()
                 while plain := self._tls.read(READ_BYTES):
                     self._receiver.receive(plain)

@@ -32,6 +32,7 @@ from multipaxos.recipes.lock import (
     WriteLock,
 )
 from multipaxos.recipes.queue import AsyncQueue, Item, Queue
+from multipaxos.recipes.schedule import AsyncSchedule, Schedule
 from multipaxos.recipes.session import AsyncSession, Session
 
 __all__ = [
@@ -43,6 +44,7 @@ __all__ = [
     "AsyncParty",
     "AsyncQueue",
     "AsyncReadLock",
+    "AsyncSchedule",
     "AsyncSemaphore",
     "AsyncSession",
     "AsyncWriteLock",
@@ -56,6 +58,7 @@ __all__ = [
     "Party",
     "Queue",
     "ReadLock",
+    "Schedule",
     "Semaphore",
     "Session",
     "WriteLock",

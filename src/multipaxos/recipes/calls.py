@@ -108,6 +108,11 @@ class Runner(ABC):
         """Return the seconds on a clock that other machines roughly share. It may jump."""
         return wall_milliseconds() / 1000
 
+    async def servers_time(self) -> float:
+        """Return the servers' time of day. An embedded server has only this process's clock."""
+        clock = getattr(self.store, "_servers_clock", None)
+        return self.time_of_day() if clock is None else float(await clock.read())
+
     def new_id(self) -> str:
         """Return a text that nobody else will ever draw."""
         return secrets.token_hex(8)

@@ -7,6 +7,7 @@ True
 ...     settings["colour"]
 'blue'
 """
+# ruff: noqa: SLF001 - the views of this module work together
 
 import os
 import threading
@@ -18,10 +19,11 @@ from typing_extensions import TypeVar, override
 from multipaxos.client.codecs.plain import Codec
 from multipaxos.client.codecs.typed import TypedCodec
 from multipaxos.client.errors import ClosedError
-from multipaxos.client.shell import finish
+from multipaxos.client.shell import blocking, finish
+from multipaxos.client.value import Value
 from multipaxos.client.watching import Change
 from multipaxos.errors import MultipaxosError
-from multipaxos.recipes.calls import Call, Job, log
+from multipaxos.recipes.calls import Call, Job, is_outage, log
 from multipaxos.recipes.leases import logging_errors
 from multipaxos.recipes.recipe import Recipe, Source
 from multipaxos.system.forking import notice_fork, restart_after_fork
@@ -30,15 +32,22 @@ V = TypeVar("V", default=Any)
 
 READ_TOGETHER = 1000
 """The most keys that one request reads."""
+FIRST_READ_SECONDS = 0.1
+"""With a call's grace, how long the first read waits if it can fall back on an early view."""
 FALSE_IN_JSON = frozenset({"false", "null"})
 
-_restarts: dict[Job, Callable[[], None]] = {}
-"""What a forked process does about each job that follows changes."""
+_following: "dict[Job, BaseConfiguration[Any]]" = {}
+"""The view of each job that follows changes."""
+
+
+def live_views() -> "list[BaseConfiguration[Any]]":
+    """Return the views that follow changes in this process."""
+    return [*_following.values()]
 
 
 def _restart_all() -> None:
-    for restart in tuple(_restarts.values()):
-        restart()
+    for view in live_views():
+        view._after_fork()
 
 
 restart_after_fork(_restart_all)
@@ -110,10 +119,12 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
         """Why the changes are not followed. None if they are, or if the view was closed."""
         self._first_use: dict[int, threading.Lock] | None = None
         """While the view waits for its first use: the lock of each process for loading it."""
-        if not self.is_async and getattr(self.value, "_is_joined", False):
-            self._first_use = {}
-        elif not self.is_async:
-            finish(self._open())
+        self._early: _EarlyView | None = None
+        self._changing = threading.RLock()
+        self._begin()
+
+    def _begin(self) -> None:
+        """Load the view, if that needs no ``async with``."""
 
     @override
     def __getitem__(self, name: str) -> V:
@@ -171,34 +182,60 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
         return self._codec.decode(self._prefix + name, text)
 
     async def _open(self) -> None:
-        with self._call() as call:
-            self._texts = await self._read(call)
+        """Load the view and follow the changes. In an outage, begin with the early view."""
+        early = self._early if self._early and self._early.is_loaded else None
+        try:
+            with self._call(FIRST_READ_SECONDS if early else None) as call:
+                await self._read(call, is_reported=False)
+        except MultipaxosError as error:
+            if early is None or not is_outage(error):
+                raise
+            # Its thread may go on meanwhile. In this order, no change is missed.
+            self._from_link, self._read_in = early._from_link, early._read_in
+            self._texts = early._texts
+        self._stop()
         self._start()
 
-    async def _read(self, call: Call) -> dict[str, str]:
-        """Return all values, and note from which link on changes are due."""
+    async def _refresh(self) -> None:
+        """
+        Return once the view shows every write that was acknowledged before this call.
+
+        Raises the store's errors if the cluster does not answer.
+        """
+        self._current()
+        if self._follower is None:
+            raise ClosedError("this configuration is closed")
+        with self._call() as call:
+            await self._read(call)
+
+    async def _read(self, call: Call, *, is_reported: bool = True) -> None:
+        """Show all values as they are now, and note from which link on changes are due."""
         begin, _ = await call.execute("EXISTS", self._prefix)
-        keys = [self._prefix + name for name in await call.names_under(self._prefix)]
+        names = await call.names_under(self._prefix)
         texts: dict[str, str] = {}
         read_in: dict[str, int] = {}
-        for at in range(0, len(keys), READ_TOGETHER):
-            part = keys[at : at + READ_TOGETHER]
-            link, found = await call.execute("MGET", *part)
-            texts |= {key: text for key, text in zip(part, found, strict=True) if text is not None}
-            read_in |= dict.fromkeys(part, link)
-        self._from_link, self._read_in = max(self._from_link, begin), read_in
-        return {key.removeprefix(self._prefix): text for key, text in texts.items()}
+        for at in range(0, len(names), READ_TOGETHER):
+            part = names[at : at + READ_TOGETHER]
+            keys = [self._prefix + name for name in part]
+            link, found = await call.execute("MGET", *keys)
+            texts |= {name: it for name, it in zip(part, found, strict=True) if it is not None}
+            read_in |= dict.fromkeys(keys, link)
+        with self._changing:
+            if begin >= self._from_link:  # Otherwise the follower has overtaken this read.
+                before, self._texts = self._texts, texts
+                self._from_link, self._read_in = begin, read_in
+                self._report(before, sorted({*before, *texts}) if is_reported else [])
 
     async def _follow(self, call: Call) -> None:
+        gap_end = 0
         try:
             while True:
-                call.watch(self._from_link, prefix=self._prefix)
+                call.watch(max(self._from_link, gap_end), prefix=self._prefix)
                 while (change := await call.next_change(call.deadline)) and not change.missed:
                     self._apply(change)
                 assert change is not None, "there is no deadline"
-                self._from_link = change.link + 1
-                texts = await call.persist(lambda: self._read(call))
-                self._replace(texts, sorted(self._texts.keys() | texts.keys()))
+                gap_end, self._from_link = change.link + 1, min(self._from_link, change.link)
+                await call.persist(lambda: self._read(call))
         except MultipaxosError as error:
             self._failure = f"no longer follows changes: {error}"
             if not isinstance(error, ClosedError):
@@ -206,36 +243,40 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
             self._stop()
 
     def _apply(self, change: Change) -> None:
-        self._from_link = change.link
-        if change.key is not None and not self._was_read(change):
-            name = change.key.removeprefix(self._prefix)
-            texts = {**self._texts, name: change.value}
-            if change.value is None:
-                del texts[name]
-            self._replace(texts, [name])
+        name = (change.key or "").removeprefix(self._prefix)
+        with self._changing:
+            before, self._from_link = self._texts, max(self._from_link, change.link)
+            if change.key is not None and not self._was_read(change):
+                texts = {**before, name: change.value}
+                if change.value is None:
+                    del texts[name]
+                self._texts = texts
+                self._report(before, [name])
 
     def _was_read(self, change: Change) -> bool:
         # A read may precede writes in its own link, so it covers only the links before.
-        return change.link < self._read_in.get(change.key, 0)
+        return change.link < max(self._from_link, self._read_in.get(change.key, 0))
 
-    def _replace(self, texts: dict[str, str], names: list[str]) -> None:
-        """Show *texts*, and report those of the *names* that have changed."""
-        before, self._texts = self._texts, texts
+    def _report(self, before: Mapping[str, str], names: list[str]) -> None:
+        """Report those of the *names* that had another text *before*."""
         for name in names:
-            if before.get(name) != texts.get(name):
+            if before.get(name) != (text := self._texts.get(name)):
                 with logging_errors():
-                    self._on_change(name, self._decode(name, texts.get(name)))
+                    self._on_change(name, self._decode(name, text))
 
     def _start(self) -> None:
         self._failure, self._follower = None, self.runner.job(self._follow)
-        _restarts[self._follower] = self._after_fork
+        _following[self._follower] = self
         self._follower.start()
 
     def _stop(self) -> None:
         follower, self._follower = self._follower, None
         if follower is not None:
-            _restarts.pop(follower, None)
+            _following.pop(follower, None)
             follower.stop()
+        early, self._early = self._early, None
+        if early is not None:
+            early._stop()
 
     def _after_fork(self) -> None:
         self._failure = "belongs to the event loop of the process that this one was forked from"
@@ -249,8 +290,11 @@ class Configuration(BaseConfiguration[V]):
     The view is read-only: to change a setting, set its key. A thread follows the changes and calls
     *on_change*, so the view may lag. A forked process gets a thread of its own.
 
-    The view loads when it is created. On a store from ``join``, it loads at its first use instead.
+    The view loads when it is created. On a store from ``join``, it loads in the background, and
+    *on_change* begins with the first read.
     """
+
+    refresh = blocking(BaseConfiguration._refresh)
 
     def close(self) -> None:
         """Stop following changes; the view keeps its last values."""
@@ -268,15 +312,57 @@ class Configuration(BaseConfiguration[V]):
         self.close()
 
     @override
+    def _begin(self) -> None:
+        if isinstance(self.value, Value) and (twin := self.value._twin()):
+            self._first_use, self._early = {}, _EarlyView(twin, self._prefix, json=False)
+        else:
+            finish(self._open())
+
+    @override
     def _after_fork(self) -> None:
+        self._changing = threading.RLock()
         self._stop()
         self._start()
+
+
+class _EarlyView(Configuration[str]):
+    """
+    Follows the settings until their first read, in case that read falls into an outage.
+
+    It has a store of its own. Its thread may begin before gevent patches a forked worker, and its
+    connections would then be unfit for the program.
+    """
+
+    is_loaded = False
+
+    @override
+    def _begin(self) -> None:
+        self._start()
+
+    @override
+    async def _follow(self, call: Call) -> None:
+        process = os.getpid()
+        try:
+            while not self.is_loaded:
+                try:
+                    await self._read(call)
+                    self.is_loaded = True
+                except ClosedError:
+                    self._stop()
+                    return
+                except Exception:  # noqa: BLE001 - the first read reports what is wrong
+                    await call.sleep(1)
+            await super()._follow(call)
+        finally:
+            if os.getpid() == process:  # Under gevent, the parent's thread also ends in a child.
+                self.value.close()
 
 
 class AsyncConfiguration(BaseConfiguration[V]):
     """:class:`Configuration` for asyncio. It is live inside ``async with``."""
 
     is_async = True
+    refresh = BaseConfiguration._refresh
 
     async def __aenter__(self) -> Self:
         await self._open()

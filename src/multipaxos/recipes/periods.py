@@ -36,16 +36,24 @@ class NotBegunError(MultipaxosError):
     """A job raises this if it could not begin. Its period is then given back."""
 
 
-def bounds(now: float, seconds: float, zone: tzinfo | str | None) -> tuple[float, float]:
-    """Return the Unix times between which the period of *now* lies. Raises ValueError."""
+def zone_of(zone: tzinfo | str | None) -> tzinfo:
+    """Return the time zone that *zone* names, by default UTC. Raises ValueError."""
     from zoneinfo import ZoneInfo  # noqa: PLC0415 - few programs need it
 
+    try:
+        return ZoneInfo(zone) if isinstance(zone, str) else zone or UTC
+    except (KeyError, ValueError, OSError) as error:
+        raise ValueError(
+            f"no time zone is named {zone!r}; a name is like Europe/Berlin. If this system has no "
+            "zones, install the package tzdata"
+        ) from error
+
+
+def bounds(now: float, seconds: float, zone: tzinfo | str | None) -> tuple[float, float]:
+    """Return the Unix times between which the period of *now* lies. Raises ValueError."""
     if not 0 < seconds < inf:
         raise ValueError(f"period_seconds must be above 0, not {seconds!r}")
-    try:
-        zone = ZoneInfo(zone) if isinstance(zone, str) else zone or UTC
-    except (KeyError, ValueError, OSError) as error:
-        raise ValueError(f"no time zone is named {zone!r}; a name is like Europe/Berlin") from error
+    zone = zone_of(zone)
     offset = (datetime.fromtimestamp(now, zone).utcoffset() or timedelta()).total_seconds()
     begin = (now + offset) // seconds * seconds
     if seconds <= SHIFT_SECONDS or zone is UTC:

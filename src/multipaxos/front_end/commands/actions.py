@@ -128,6 +128,8 @@ class CommandRules:
     value_bytes_max: int
     """The size limit of each argument of a command of the state machine."""
     connections_max: int = 0
+    refused: Mapping[str, str] = field(default_factory=dict)
+    """The error for each command of the state machine that no client may send."""
     names: Mapping[bytes, tuple[str, int, bool, bool]] = field(init=False, repr=False)
     """
     The table in which the fast path, :func:`plain_command`, looks up a command's name. Each name is
@@ -163,7 +165,7 @@ class CommandRules:
         object.__setattr__(self, "blocking", blocking)
         cases = {
             written.encode(): (name, *plain.get(name, (0, False)), self.machine.is_read((name,)))
-            for name in self.machine.forms.keys() - drawn - blocking
+            for name in self.machine.forms.keys() - drawn - blocking - self.refused.keys()
             for written in (name, name.lower())
         }
         object.__setattr__(self, "names", cases)

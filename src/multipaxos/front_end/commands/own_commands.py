@@ -95,6 +95,7 @@ def machine_command(
                 f"runs {machine.kind}"
             )
         raise unknown_command(name, arguments)
+    require(rules.refused.get(known))
     check_sizes(arguments, rules)
     command = fitting_message(command_from(rules.machine, known, arguments))
     if pipelines.is_effects(command):

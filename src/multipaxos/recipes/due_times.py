@@ -1,0 +1,70 @@
+"""When a schedule is due. All times are milliseconds since the Unix epoch."""
+
+from collections.abc import Iterator
+from datetime import datetime, tzinfo
+from itertools import count, islice, takewhile
+from math import inf
+
+from cronsim import CronSim, CronSimError
+
+from multipaxos.recipes.periods import zone_of
+
+COUNTED = 10_000
+"""No more skipped times are counted, because a year has millions of them."""
+EVERY_SECONDS_MIN = 0.001
+
+
+class DueTimes:
+    """The times that match *cron* in *zone*, or the multiples of *every_seconds*."""
+
+    def __init__(
+        self, cron: str | None, every_seconds: float | None, zone: tzinfo | str | None
+    ) -> None:
+        """Raise TypeError or ValueError."""
+        if (cron is None) == (every_seconds is None):
+            raise TypeError("a schedule needs either cron or every_seconds")
+        if not isinstance(cron, str | None):
+            raise TypeError(f'cron must be a text, such as "30 2 * * *", not {cron!r}')
+        if every_seconds is not None:
+            if not isinstance(every_seconds, int | float):
+                raise TypeError(f"every_seconds must be a number, not {every_seconds!r}")
+            if not EVERY_SECONDS_MIN <= every_seconds < inf:
+                raise ValueError(f"every_seconds must be 0.001 or more, not {every_seconds!r}")
+            if zone is not None:
+                raise ValueError("zone needs cron, because every_seconds counts from 1970 in UTC")
+        self._cron, self._zone = cron, zone_of(zone)
+        self._interval = round(1000 * (every_seconds or 0))
+        try:
+            self.first_after(0)
+        except (CronSimError, StopIteration) as error:
+            why = str(error).lower() or "it never matches"
+            raise ValueError(f"{cron!r} is no cron expression like '30 2 * * *': {why}") from None
+
+    def moment(self, time: int) -> datetime:
+        """Return *time* in the schedule's zone."""
+        return datetime.fromtimestamp(time / 1000, self._zone)
+
+    def first_after(self, time: int) -> int:
+        """Return the first due time that is later than *time*."""
+        return next(self._after(time))
+
+    def latest(self, now: int) -> int:
+        """Return the last due time up to *now*."""
+        # Going backwards, cronsim would treat a time that summer time skips differently.
+        span = 1000
+        while self.first_after(now - span) > now:
+            span *= 2
+        return max(takewhile(lambda due: due <= now, self._after(now - span)))
+
+    def count_between(self, earlier: int, later: int) -> int:
+        """Return how many due times lie strictly between these times, but at most COUNTED."""
+        return len([*islice(takewhile(lambda due: due < later, self._after(earlier)), COUNTED)])
+
+    def _after(self, time: int) -> Iterator[int]:
+        if self._cron is None:
+            yield from count(time - time % self._interval + self._interval, self._interval)
+            return
+        for moment in CronSim(self._cron, self.moment(time)):
+            # In the hour that is repeated in autumn, a later local time may be an earlier instant.
+            if (due := round(1000 * moment.timestamp())) > time:
+                yield (time := due)

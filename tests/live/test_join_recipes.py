@@ -1,0 +1,141 @@
+"""A joined store's views and schedules, and its isolation under pytest."""
+
+import re
+import time
+
+import pytest
+from tests.live.joined import SECRET, machine
+from tests.live.test_join import BEGIN, STAY, alone
+
+__all__ = ["machine"]
+
+pytestmark = pytest.mark.live
+
+AHEAD = """
+import time
+from multipaxos.system import clock
+
+right = time.time_ns
+time.time_ns = lambda: right() + 10**15
+clock.wall_milliseconds = lambda: time.time_ns() // 10**6
+"""
+TESTS = """
+import os, subprocess, sys
+import pytest
+from app import Lock, flags, join, store
+
+@pytest.mark.parametrize("turn", range(4))
+def test_all_is_empty(turn, monkeypatch):
+    assert (store.keys("*"), dict(flags)) == ([], {})
+    assert Lock(store, key="left behind", lease_seconds=999).acquire(timeout_seconds=0)
+    subprocess.run([sys.executable, "-c", "import app; app.store.set('flags/a', 'on')"], check=True)
+    flags.refresh()
+    assert flags["a"] == "on"
+    monkeypatch.delenv("MULTIPAXOS_ISOLATED")
+    assert join("127.0.0.1:1", timeout_seconds=100).get("flags/a") == "on"
+"""
+
+
+def test_isolated_tests_never_reach_the_cluster_that_the_code_names(machine):
+    """Nor do their subprocesses. If the plugin comes too late, no test runs."""
+    peers = alone(machine)
+    machine.start("-c", STAY, peers=peers).wait_for("count: 1")
+    app = f"store = join({peers!r}, timeout_seconds=100); flags = Configuration(store, 'flags/')"
+    files = {"app.py": BEGIN + app, "conftest.py": "import app", "test_app.py": TESTS}
+    for name, text in (files | {"pytest.ini": "[pytest]\nmultipaxos_isolate = true"}).items():
+        (machine.folder / name).write_text(text)
+    (temporary := machine.folder / "temporary files").mkdir()
+
+    tests = machine.start("-m", "pytest", "-n", "2", peers=peers, TMPDIR=str(temporary))
+    assert "4 passed" in tests.finish()
+    late = machine.start("-m", "pytest", "-p", "app")
+    late.wait_for("join has run before the plugin")
+
+    assert late.process.wait() == pytest.ExitCode.USAGE_ERROR
+    assert "['starts']" in machine.start("-c", "import app; print(app.store.keys('*'))").finish()
+    assert not [*temporary.glob("multipaxos-*")]
+
+
+@pytest.mark.parametrize("begin", ["", "from gevent import monkey; monkey.patch_all()"])
+def test_a_first_read_in_an_outage_finds_the_settings(machine, begin):
+    """So does a forked worker. The load imports nothing, which could hang a child."""
+    program = f"""
+store = join(timeout_seconds=100)
+modules = set(sys.modules)
+flags = Configuration(store, "flags/", on_change=lambda *change: print("changed:", *change))
+if child := os.fork():
+    while not flags._early.is_loaded and not os.waitpid(child, os.WNOHANG)[0]:
+        time.sleep(0.05)
+    print("imported:", set(sys.modules) - modules)
+    store.set("flags/colour", "red")
+    signal.pause()
+{begin}
+while not flags._early._texts:
+    time.sleep(0.05)
+server = int(open(*glob.glob(".multipaxos/localhost*.lock")).read().split()[0])
+os.kill(server, signal.SIGSTOP)
+print("read:", flags["colour"])
+os.kill(server, signal.SIGCONT)
+store.set("flags/colour", "blue")
+time.sleep(999)
+"""
+    running = machine.start("-c", BEGIN + program, peers=alone(machine))
+
+    running.wait_for("changed: colour blue")
+
+    assert "read: red" in running.printed
+    assert "colour red" not in running.printed
+    assert "imported: set()" in running.printed
+
+
+def test_a_replica_whose_server_shares_its_wrong_clock_does_not_stop_a_schedule(machine):
+    """Its runs keep the time of the other servers. A job may stop its own schedule."""
+    (machine.folder / "skewed").mkdir()
+    (machine.folder / "skewed/sitecustomize.py").write_text(AHEAD)
+    own, *others = entries = [f"127.0.0.1:{machine.port()}" for _ in range(3)]
+    common = {"peers": " ".join(entries), "secret": SECRET}
+    program = """
+store = join(timeout_seconds=100)
+store.get("key")
+schedule = Schedule(store, key="job", every_seconds=0.1)
+schedule.start(lambda due, token: (schedule.stop(), print("due:", due.timestamp(), "is the time")))
+signal.pause()
+"""
+    for entry in others:
+        machine.start("-c", STAY, **common, me=entry, state_dir=entry)
+    skewed = machine.start("-c", BEGIN + program, **common, me=own, PYTHONPATH="skewed")
+
+    skewed.wait_for("is the time")
+
+    assert float(re.search(r"due: (\S+)", skewed.printed)[1]) <= time.time()
+    assert "which are behind this clock" in skewed.printed
+
+
+def test_a_coroutine_is_cancelled_when_its_lock_is_lost(machine):
+    """Its run is repeated. A process that only watches the run stops at once."""
+    program = """
+store = join_async(timeout_seconds=100)
+schedule, other = (AsyncSchedule(store, key="job", every_seconds=0.1) for _ in range(2))
+
+async def main():
+    runs, may_end = asyncio.Queue(), asyncio.Event()
+
+    async def job(due, token):
+        runs.put_nowait(due)
+        await may_end.wait()
+
+    schedule.start(job)
+    due = await runs.get()
+    await store.delete("job#running")
+    assert await runs.get() == due
+    other.start(job)
+    for _ in range(5):
+        assert (await other.last_run()).outcome == "running"
+    await other.stop()
+    may_end.set()
+    await schedule.stop()
+    print((await schedule.last_run())[2:])
+
+asyncio.run(main())
+"""
+    assert "(2, 'done')" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
