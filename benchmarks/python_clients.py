@@ -22,6 +22,7 @@ from statistics import median
 from typing import Any, NamedTuple
 
 import click
+import redis.asyncio
 
 sys.path.insert(0, str(Path(__file__).parents[1]))
 
@@ -37,7 +38,7 @@ from benchmarks.rivals.system import (
 )
 from benchmarks.rivals.zookeeper import ZooKeeper
 
-from multipaxos import AsyncValue, ReplicatedDict, connect_async, join_async
+from multipaxos import AsyncValue, ReplicatedDict, connect_async, join_async, redis_url
 from multipaxos.instruments.cli.processes import free_ports
 from multipaxos.recipes import AsyncLock
 
@@ -74,6 +75,23 @@ def our_caller(store: AsyncValue, number: int) -> Caller:
         counts[key] = counts.get(key, 0) + 1
 
     return Caller(partial(store.set, key, VALUE), partial(store.get, key), locked, count)
+
+
+def redis_caller(client: Any, number: int) -> Caller:
+    """Return the calls of redis-py. Its lock has no fencing token."""
+    key, counter, lock = f"key{number}", f"count{number}", client.lock(f"lock{number}", timeout=10)
+
+    async def locked() -> None:
+        async with lock:
+            pass
+
+    async def count(watching: Any) -> None:
+        old = await watching.get(counter)
+        watching.multi()
+        watching.set(counter, int(old or 0) + 1)
+
+    change = partial(client.transaction, count, counter)
+    return Caller(partial(client.set, key, VALUE), partial(client.get, key), locked, change)
 
 
 def etcd_caller(client: Any, lease: Any, number: int) -> Caller:
@@ -121,15 +139,27 @@ async def open_ours(directory: Path, stack: AsyncExitStack) -> Callable[[int], C
     return partial(our_caller, await stack.enter_async_context(connect_async(addresses)))
 
 
-async def open_joined(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
-    """Be three replicas, and call through the first. Their servers end soon after the stores."""
+async def joined_store(directory: Path, stack: AsyncExitStack) -> AsyncValue:
+    """Be three replicas, and return the first store. Their servers end soon after the stores."""
     peers = [f"{LOOPBACK}:{port}" for port in free_ports(3, socket.SOCK_STREAM)]
     join = partial(join_async, peers, secret=secrets.token_hex(), timeout_seconds=START_SECONDS_MAX)
     stores = [join(me=me, directory=directory / str(place)) for place, me in enumerate(peers)]
     for store in stores:
         await stack.enter_async_context(store)
     await stores[0].set("ready", "1")
-    return partial(our_caller, stores[0])
+    return stores[0]
+
+
+async def open_joined(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
+    """Call through one of three replicas."""
+    return partial(our_caller, await joined_store(directory, stack))
+
+
+async def open_redis_url(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
+    """Call through the proxy of one of three replicas."""
+    url = redis_url(await joined_store(directory, stack))
+    client = redis.asyncio.Redis.from_url(url, socket_timeout=None)
+    return partial(redis_caller, await stack.enter_async_context(client))
 
 
 async def open_etcd(directory: Path, stack: AsyncExitStack) -> Callable[[int], Caller]:
@@ -155,6 +185,7 @@ async def open_zookeeper(directory: Path, stack: AsyncExitStack) -> Callable[[in
 SYSTEMS = {
     Ours.name: open_ours,
     "through `join`": open_joined,
+    "redis-py with `redis_url`": open_redis_url,
     Etcd.name: open_etcd,
     ZooKeeper.name: open_zookeeper,
 }

@@ -10,10 +10,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 from tools.containers.failure import PlayError
-from tools.containers.manual import GUIDE, ROOT, blocks
+from tools.containers.manual import DJANGO, GUIDE, ROOT, files_in
 from tools.containers.sandbox import SCRIPTS, sandbox_in
 
-IMAGE_FILES = [SCRIPTS.parent / "image" / name for name in ("Containerfile", "writer.py")]
+IMAGE_FILES = sorted(filter(Path.is_file, (SCRIPTS.parent / "image").iterdir()))
 PRODUCT = ("src", "example", "spec", "packaging", "requirements", "pyproject.toml")
 """A commit that changes none of these paths needs no new images."""
 UNUSED_SECONDS_MAX = 7 * 86400
@@ -32,8 +32,8 @@ def engines_in(cache: Path) -> Path:
 
 def images_in(cache: Path, commit: str) -> Path:
     """Return the folder with the images of *commit*. Delete images that have long been unused."""
-    (app,) = blocks(GUIDE, "With FastAPI", "python file")
-    digest = hashlib.sha256((_run("git", "ls-tree", commit, *PRODUCT) + app).encode())
+    programs = files_in(GUIDE) | {f"project/{name}": it for name, it in files_in(DJANGO).items()}
+    digest = hashlib.sha256((_run("git", "ls-tree", commit, *PRODUCT) + repr(programs)).encode())
     for path in (*IMAGE_FILES, SCRIPTS / "build-images.sh"):
         digest.update(path.read_bytes())
     engines = engines_in(cache)
@@ -42,8 +42,9 @@ def images_in(cache: Path, commit: str) -> Path:
         _run("git", "archive", "--prefix=source/", "--output", folder / "source.tar", commit)
         _run("tar", "--extract", "--file", folder / "source.tar", "--directory", folder)
         _run(SCRIPTS / "fetch-wheels.sh", sys.executable, folder)
-        (folder / "hall").mkdir()
-        (folder / "hall/app.py").write_text(app, encoding="utf-8")
+        (folder / "hall/project/hall").mkdir(parents=True)
+        for name, text in programs.items():
+            (folder / "hall" / name).write_text(text, encoding="utf-8")
         for path in IMAGE_FILES:
             shutil.copy(path, folder / "hall")
         shutil.copy(engines / "base.tar", folder)

@@ -7,7 +7,7 @@ from pathlib import Path
 from tools.containers.failure import PlayError
 
 ROOT = Path(__file__).resolve().parents[2]
-GUIDE = "docs/join.md"
+GUIDE, DJANGO = "docs/join.md", "docs/django.md"
 
 
 def blocks(page: str, heading: str, kind: str) -> list[str]:
@@ -23,6 +23,11 @@ def commands(page: str, heading: str, kind: str = "shell") -> list[str]:
     """Return the commands in the console blocks under *heading*, without their prompts."""
     session = "".join(blocks(page, heading, f"console {kind}"))
     return [command.strip() for command in re.split(r"(?m)^\$ ", session)[1:]]
+
+
+def files_in(page: str) -> dict[str, str]:
+    """Return the Python files of *page*, by the names in their first lines."""
+    return dict(re.findall(r"(?ms)^```python file\n# (\S+)\n(.*?)^```$", _read(page)))
 
 
 @cache

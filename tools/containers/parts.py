@@ -9,6 +9,7 @@ from tools.containers import faults, procedures
 from tools.containers.acts import FAULT, NO_FAILED_CALL, OUTAGE, ROLLOUT, Act
 from tools.containers.compose import Compose
 from tools.containers.deployment import Deployment
+from tools.containers.django_project import DjangoProject
 from tools.containers.kubernetes import Kubernetes
 from tools.containers.standalone import ComposeServers, KubernetesServers
 
@@ -60,6 +61,15 @@ PARTS: list[Part[Any]] = [
         ],
     ),
     Part("compose", Compose, [PAGES, *FAULTS, SECRET, *PROCEDURES]),
+    Part(
+        "django",
+        DjangoProject,
+        [
+            Act("use", DjangoProject.use, NO_FAILED_CALL),
+            Act("release", procedures.change_release, NO_FAILED_CALL),
+            Act("kill-each", DjangoProject.kill_each, NO_FAILED_CALL),
+        ],
+    ),
     Part(
         "servers-kubernetes",
         KubernetesServers,

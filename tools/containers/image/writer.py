@@ -9,6 +9,7 @@ import socket
 import threading
 import time
 import uuid
+from collections.abc import Callable
 from contextlib import suppress
 
 from fastapi import FastAPI
@@ -31,28 +32,33 @@ def report(**fields: object) -> None:
 class ReportingHandler(logging.Handler):
     """Puts the program's log between the reports of its calls."""
 
+    @classmethod
+    def install(cls) -> None:
+        """Report the log from now on."""
+        logging.getLogger("multipaxos").addHandler(cls())
+
     @override
     def emit(self, record: logging.LogRecord) -> None:
         report(log=self.format(record))
 
 
-def write(store: Value) -> None:
+def write(increment: Callable[[str], int], pause_seconds: float = PAUSE_SECONDS) -> None:
     """Increment a new counter for ever."""
     key = f"counters/{socket.gethostname()}/{uuid.uuid4().hex[:8]}"
     for number in itertools.count(1):
         began, count, error = time.monotonic(), None, ""
         try:
-            count = store.increment(key)
+            count = increment(key)
         except Exception as raised:  # noqa: BLE001 - any exception is a failed call
             error = f"{type(raised).__name__}: {raised}"
         report(key=key, number=number, began=began, count=count, error=error)
-        time.sleep(PAUSE_SECONDS)
+        time.sleep(pause_seconds)
 
 
 def with_writer(app: FastAPI, store: Value) -> FastAPI:
     """Start to write to *store*, and let *app* show all counters."""
-    logging.getLogger("multipaxos").addHandler(ReportingHandler())
-    threading.Thread(target=write, args=(store,), daemon=True).start()
+    ReportingHandler.install()
+    threading.Thread(target=write, args=(store.increment,), daemon=True).start()
 
     @app.get("/counters")
     def counters() -> dict[str, int]:

@@ -20,6 +20,8 @@ docker build --tag multipaxos:1 --file $containerfile source
 docker build --tag registry.example.org/hall:1.0 --tag registry.example.org/hall:1.1 --build-arg "BASE=$base" \
     --file hall/Containerfile hall
 docker save --output images.tar "$base" pause:1 multipaxos:1 registry.example.org/hall
+docker build --tag registry.example.org/django:1.0 --tag registry.example.org/django:1.1 --file hall/Containerfile.django hall
+docker save --output django.tar registry.example.org/django
 
 python3 -m venv venv
 venv/bin/pip install --quiet --no-index --find-links wheels multipaxos

@@ -9,5 +9,5 @@ download() { "$python" -m pip download --quiet --dest wheels --python-version 3.
 download --no-deps --requirement source/requirements/build.txt
 download --no-deps --requirement source/requirements/runtime.txt
 sed -n 's/^\([a-z].*\) \\$/\1/p' source/requirements/test.txt >constraints.txt
-download --constraint constraints.txt fastapi uvicorn apscheduler
+download --constraint constraints.txt fastapi uvicorn django gunicorn celery redis pytest-django rq==3.1.0
 "$python" -m pip wheel --quiet --no-deps --no-build-isolation --wheel-dir wheels ./source

@@ -1,0 +1,90 @@
+"""The guide's Django project, in the guide's Compose file. Its writers use only ``redis_url``."""
+
+import json
+import time
+
+from tools.containers import faults
+from tools.containers.compose import Compose
+from tools.containers.failure import PlayError, wait_until
+from tools.containers.manual import DJANGO, commands
+from tools.containers.sandbox import Sandbox
+from typing_extensions import override
+
+WRITERS = 3
+"""Each replica has a writer for the session, and one for each queue."""
+TAKEN_TASKS = {"celery": 2, "rq": 1}
+"""How many tasks a replica's worker can have taken. Celery fetches one task ahead."""
+
+
+class DjangoProject(Compose):
+    """Each replica runs gunicorn, Celery and RQ."""
+
+    start_engine = Compose.start_engine.replace("images.tar", "django.tar")
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        super().__init__(sandbox)
+        self._kills = 0
+        self._lost: set[str] = set()
+        """The tasks that killed workers have taken with them."""
+
+    @override
+    def name_new_image(self) -> None:
+        self.sandbox.edit("compose.yaml", old="django:1.0", new="django:1.1")
+
+    @override
+    def _file(self) -> str:
+        return super()._file().replace("hall:1.0", "django:1.0")
+
+    @override
+    def settle(self) -> None:
+        super().settle()
+        now, count = time.monotonic(), WRITERS * len(self.writers())
+
+        def all_write() -> bool:
+            return len({it.key for it in self.load.calls() if it.began > now and it.count}) == count
+
+        wait_until(all_write, "all writers of all replicas write")
+        sent = self._unfinished() - self._lost
+
+        def have_run() -> bool:
+            sent.intersection_update(self._unfinished())
+            queues = [task.partition("/")[0] for task in sent]
+            return all(queues.count(it) <= self._kills * most for it, most in TAKEN_TASKS.items())
+
+        wait_until(have_run, "each acknowledged task has run, unless a killed worker had taken it")
+        self._lost, self._kills = self._lost | sent, 0
+
+    def use(self) -> None:
+        """Book a seat at two replicas, run the project's tests in a third, and read the logs."""
+        self._expect("app-0", "/seats/7F", {"who": "Ada"}, {"who": "Ada"})
+        self._expect("app-1", "/seats/7F", {"who": "Bob"}, {"who": "Ada"})
+        self.run_in("extra", *commands(DJANGO, "Test it", "join"))
+        self._expect("app-2", "/export", {}, ["7F"])
+        lines = ("ticket: 7F for Ada", "report: 1 sold, 0 users")
+        wait_until(lambda: all(it in self.run("docker compose logs") for it in lines), "jobs run")
+
+    def kill_each(self) -> None:
+        """Kill one replica after the other. No other replica may restart."""
+        for victim in (*self.voters, "extra"):
+            before, self._kills = self._restarts(), 1
+            faults.kill(self, victim)
+            self.settle()
+            if self._restarts() != before + 1:
+                raise PlayError(f"another replica has ended while {victim} was killed")
+
+    def _restarts(self) -> int:
+        counts = self.run("docker inspect --format '{{.RestartCount}}' $(docker ps -aq)")
+        return sum(map(int, counts.split()))
+
+    def _unfinished(self) -> set[str]:
+        return {*json.loads(self._curl("app-0", "8000/unfinished"))}
+
+    def _expect(self, replica: str, path: str, body: object, expected: object) -> None:
+        answer = self._curl(replica, f"8001{path} -H 'Host: localhost' --json '{json.dumps(body)}'")
+        if json.loads(answer) != expected:
+            raise PlayError(f"{path} at {replica} gives {answer}")
+
+    def _curl(self, replica: str, rest: str) -> str:
+        return self.run(
+            f"curl -fsS --retry 5 --retry-connrefused {self.load.address_of(replica)}:{rest}"
+        )

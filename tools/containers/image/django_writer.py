@@ -1,0 +1,84 @@
+"""Runs beside the guide's Django project: counts in the cache and in a session, and sends tasks."""
+
+import os
+import threading
+import uuid
+from collections.abc import Callable
+from functools import partial
+
+import redis
+import rq
+from django.contrib.sessions.backends.cache import SessionStore
+from django.core.cache import cache
+from fastapi import FastAPI
+from hall.shared import store
+from hall.tasks import app as celery
+from writer import ReportingHandler, write
+
+from multipaxos import redis_url
+
+PAUSE_SECONDS = 0.5
+
+client = redis.Redis.from_url(redis_url(store, database=4), socket_timeout=None)
+
+
+def finish(task: str) -> None:
+    """Note that *task* has run."""
+    client.sadd("done", task)
+
+
+SENDERS = {
+    "celery": celery.task(finish).delay,
+    "rq": partial(rq.Queue(connection=client).enqueue, finish),
+}
+
+
+def work() -> None:
+    """Run RQ's worker."""
+    rq.Worker(["default"], connection=client).work(logging_level="WARNING")
+
+
+def count_in_cache(key: str) -> int:
+    """Increment *key* in Django's cache."""
+    client.sadd("counters", key)
+    cache.add(key, 0, timeout=None)
+    return int(cache.incr(key))
+
+
+def count_in_session(key: str) -> int:
+    """Increment a number in the session that *key* stands for."""
+    session = SessionStore(cache.get(f"session/{key}"))
+    count = session["count"] = int(session.get("count", 0)) + 1
+    session.save()
+    cache.set(f"session/{key}", session.session_key, timeout=None)
+    client.sadd("counters", key)
+    return count
+
+
+def send(queue: str, key: str) -> int:
+    """Send a task to *queue*. Once that is acknowledged, note the task, and increment *key*."""
+    SENDERS[queue](task := f"{queue}/{uuid.uuid4().hex}")
+    client.sadd("sent", task)
+    return count_in_cache(key)
+
+
+def with_writers() -> FastAPI:
+    """Start the writers, and return an application that shows what has become of their writes."""
+    ReportingHandler.install()
+    steps: list[Callable[[str], int]] = [count_in_session, *(partial(send, it) for it in SENDERS)]
+    for step in steps:
+        threading.Thread(target=write, args=(step, PAUSE_SECONDS), daemon=True).start()
+    app = FastAPI()
+
+    @app.get("/counters")
+    def counters() -> dict[str, int]:
+        return {
+            key: cache.get(key) or SessionStore(cache.get(f"session/{key}")).get("count", 0)
+            for key in map(os.fsdecode, client.smembers("counters"))
+        }
+
+    @app.get("/unfinished")
+    def unfinished() -> list[str]:
+        return [*map(os.fsdecode, client.sdiff(["sent", "done"]))]
+
+    return app
