@@ -111,7 +111,7 @@ def check_patroni(block: Block, _directory: Path) -> None:
 def check_compose(block: Block, _directory: Path) -> None:
     """Find a service for each voter, with its name and a volume for its directory."""
     services = yaml.safe_load(block.text)["services"]
-    variables = services["extra"]["environment"]
+    variables = services["app-0"]["environment"]
     for voter in variables[VARIABLES["peers"]].split(", "):
         assert services[voter]["hostname"] == voter
         assert services[voter]["volumes"][0].endswith(f":{variables[VARIABLES['directory']]}")

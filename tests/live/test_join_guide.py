@@ -133,6 +133,8 @@ def test_a_development_server_reloads(machine: Machine, command: str, module: st
 
     path = machine.folder / module
     path.write_text(path.read_text().replace('"report:"', '"news:"'))
+    # Django misses a change that comes before its first look at a file.
+    until(lambda: "eloading" in web.printed or path.touch())
 
     web.wait_for("news: 1 sold")
     web.interrupt()
