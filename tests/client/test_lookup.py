@@ -102,11 +102,11 @@ def test_a_late_answer_serves_the_next_attempt(network, dial):
 def test_a_lookup_starts_no_thread_while_python_exits():
     """A thread that first runs during the exit would crash Python 3.11.2."""
     program = """
-import atexit, threading
+import atexit, _thread
 
 @atexit.register
 def look_up():
-    threading.Thread.start = None
+    _thread.start_new_thread = None
     (host := Host("localhost")).look_up()
     print(host.is_known)
 

@@ -22,12 +22,15 @@ clock.wall_milliseconds = lambda: time.time_ns() // 10**6
 TESTS = """
 import os, subprocess, sys
 import pytest
-from app import Lock, flags, join, store
+from app import Lock, Party, flags, join, store
+
+party = Party(store, key="party", name="Ada")
 
 @pytest.mark.parametrize("turn", range(4))
 def test_all_is_empty(turn, monkeypatch):
     assert (store.keys("*"), dict(flags)) == ([], {})
     assert Lock(store, key="left behind", lease_seconds=999).acquire(timeout_seconds=0)
+    assert party.join() and party.members() == ["Ada"]
     subprocess.run([sys.executable, "-c", "import app; app.store.set('flags/a', 'on')"], check=True)
     flags.refresh()
     assert flags["a"] == "on"
@@ -64,13 +67,15 @@ store = join(timeout_seconds=100)
 modules = set(sys.modules)
 flags = Configuration(store, "flags/", on_change=lambda *change: print("changed:", *change))
 if child := os.fork():
-    while not flags._early.is_loaded and not os.waitpid(child, os.WNOHANG)[0]:
+    while not flags._preloader.loaded and not os.waitpid(child, os.WNOHANG)[0]:
         time.sleep(0.05)
     print("imported:", set(sys.modules) - modules)
     store.set("flags/colour", "red")
     signal.pause()
+while not flags._preloader.loaded:
+    time.sleep(0.05)
 {begin}
-while not flags._early._texts:
+while not (flags._preloader.loaded or [None])[0]:
     time.sleep(0.05)
 server = int(open(*glob.glob(".multipaxos/localhost*.lock")).read().split()[0])
 os.kill(server, signal.SIGSTOP)
@@ -139,3 +144,39 @@ async def main():
 asyncio.run(main())
 """
     assert "(2, 'done')" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
+
+
+def test_a_view_that_is_dropped_unread_leaves_no_thread(machine):
+    """Nobody has to close it."""
+    program = """
+import _thread
+store = join(timeout_seconds=100)
+views = [Configuration(store, "flags/") for _ in range(5)]
+while not all(view._preloader.loaded for view in views):
+    time.sleep(0.05)
+del views
+while _thread._count() > 1:
+    time.sleep(0.05)
+print("only the supervisor is left")
+"""
+    machine.start("-c", BEGIN + program, peers=alone(machine)).wait_for("only the supervisor")
+
+
+def test_a_run_that_python_s_exit_breaks_has_not_ended(machine):
+    """A pool of threads takes no work while ``atexit`` waits for the job."""
+    program = """
+import atexit, threading
+from concurrent.futures import ThreadPoolExecutor
+schedule = Schedule(join(timeout_seconds=100), key="job", every_seconds=0.1)
+has_begun = threading.Event()
+
+def job(due, token):
+    has_begun.set()
+    schedule._shift.stopped.wait()
+    ThreadPoolExecutor().submit(print)
+
+schedule.start(job)
+atexit.register(lambda: (schedule.stop(), print("outcome:", schedule.last_run().outcome)))
+has_begun.wait()
+"""
+    assert "outcome: died" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()

@@ -10,12 +10,12 @@ from multipaxos.recipes import AsyncQueue, AsyncSession
 
 
 @pytest.mark.parametrize("duplicate", [copy, deepcopy, replace])
-@pytest.mark.parametrize("count", [1, 12], ids=["on a store", "tied to a session"])
+@pytest.mark.parametrize("count", [2, 12], ids=["on a store", "tied to a session"])
 def test_the_claim_runs_out_with_the_last_copy(stage, caplog, duplicate, count):
-    """An item can still be sent to another process."""
+    """An item that was sent to another process stays claimed."""
     program, items = stage.program(), []
     (session := AsyncSession(program, lease_seconds=1)).start()
-    source, options = (session, {}) if count > 1 else (program, {"lease_seconds": 1})
+    source, options = (session, {}) if count > 2 else (program, {"lease_seconds": 1})
     queue = AsyncQueue(source, key="jobs", **options)
 
     async def take():
@@ -27,6 +27,7 @@ def test_the_claim_runs_out_with_the_last_copy(stage, caplog, duplicate, count):
     stage.wait(3)
     assert len(stage.call("KEYS", "jobs/worker/*")) == count
     assert pickle.loads(pickle.dumps(items.pop())).text == "work"  # noqa: S301
+    items.pop()
     stage.wait(3)
 
     assert len(stage.call("KEYS", "jobs/worker/*")) == count - 1

@@ -240,6 +240,7 @@ def test_summer_time_neither_doubles_nor_drops_a_run(cron, start, expected):
         ({"cron": "61 * * * *"}, "bad minute"),
         ({"cron": "0 0 30 2 *"}, "bad day-of-month"),
         ({"cron": "* * * * *", "zone": "Berlin"}, "no time zone"),
+        ({"cron": "0 0 2 * * *", "zone": "Europe/Berlin"}, "leave out the seconds"),
         ({"every_seconds": 0}, "0.001 or more"),
         ({"every_seconds": "60"}, "must be a number"),
         ({"every_seconds": 86400, "zone": "Europe/Berlin"}, "zone needs cron"),

@@ -71,6 +71,7 @@ class DjangoProject(Compose):
             self.settle()
             if self._restarts() != before + 1:
                 raise PlayError(f"another replica has ended while {victim} was killed")
+        print(f"Tasks that killed workers had taken: {len(self._lost & self._unfinished())}")
 
     def _restarts(self) -> int:
         counts = self.run("docker inspect --format '{{.RestartCount}}' $(docker ps -aq)")

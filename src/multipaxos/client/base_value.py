@@ -4,7 +4,6 @@ import json
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, ClassVar, Self, TypeVar
-from weakref import WeakSet
 
 from multipaxos.chain.outcomes import Outcome
 from multipaxos.client.calls import (
@@ -54,14 +53,6 @@ class BaseValue:
         self._coalescer = self._coalescer_type(lanes)
         """Batches concurrent calls into shared requests."""
         self._servers_clock = ServersClock(self._home)
-        self._twins: WeakSet[Pool] = WeakSet()
-
-    def _twin(self) -> Self | None:
-        """Return a second store that closes with this store, if ``join`` made this store."""
-        if self._make_pool is None:
-            return None
-        self._twins.add(pool := self._make_pool())
-        return type(self)(pool, timeout_seconds=self.timeout_seconds)
 
     # The subclasses offer this method under the name "execute", which its docstring describes.
     async def _outcome_of(self, *command: Argument, timeout_seconds: Timeout = None) -> Outcome:
@@ -132,8 +123,8 @@ class BaseValue:
 
         A request that was already sent may still take effect.
         """
-        for pool in (self._pool, self._home, *self._twins):
-            pool.close()
+        self._pool.close()
+        self._home.close()
 
     async def _connect(self) -> Self:
         try:

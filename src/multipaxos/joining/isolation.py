@@ -18,6 +18,7 @@ from multipaxos.joining.directory import CONFIG
 from multipaxos.joining.entries import PEER_PORT_OFFSET, PROXY_PORT_OFFSET
 from multipaxos.joining.stores import join, supervisors
 from multipaxos.recipes.configuration import Configuration, live_views
+from multipaxos.recipes.leases import all_leases
 
 FIRST_PORT, BLOCKS = 12_000, 20
 """The ports lie below those that systems give to outgoing connections."""
@@ -49,13 +50,15 @@ class Isolation:
 
     def empty(self) -> None:
         """Delete all data, free all locks, and bring the views up to date."""
-        self._store.call("FLUSHALL")
-        for key in self._store.keys("*"):  # A flush only revokes what is held.
-            self._store.call("DEL", key)
-        supervisor = supervisors[self._directory]
+        store, supervisor = self._store, supervisors[self._directory]
+        for leases in [*all_leases]:
+            if supervisor.serves(leases.runner.store):
+                leases.forget_all()
+        store.call("FLUSHALL")
+        for key in store.keys("*"):  # A flush only revokes what is held.
+            store.call("DEL", key)
         for view in live_views():
-            is_ours = supervisor.serves(getattr(view.value, "_pool", None))
-            if is_ours and isinstance(view, Configuration):
+            if supervisor.serves(view.value) and isinstance(view, Configuration):
                 with suppress(ClosedError):
                     view.refresh()
 

@@ -104,9 +104,8 @@ def redis_url(store: "Value | AsyncValue", *, database: int = 1) -> str:
 
     *database* is 1 to 15, because database 0 holds the dicts and locks. Raises BadArgumentError.
     """
-    pool = getattr(store, "_pool", None)
-    supervisor = next((each for each in [*supervisors.values()] if each.serves(pool)), None)
-    if pool is None or supervisor is None or pool.is_closed:
+    supervisor = next((each for each in [*supervisors.values()] if each.serves(store)), None)
+    if supervisor is None:
         raise BadArgumentError("redis_url needs an open store from join or join_async")
     if type(database) is not int or not 1 <= database <= LAST_DATABASE:
         raise BadArgumentError(

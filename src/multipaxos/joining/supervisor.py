@@ -94,9 +94,10 @@ class Supervisor:
         self._newest_pool = pool
         self._start_thread()
 
-    def serves(self, pool: object) -> bool:
-        """Tell whether *pool* belongs to one of this replica's stores."""
-        return pool in self._pools
+    def serves(self, store: object) -> bool:
+        """Tell whether *store* is an open store of this replica."""
+        pool = getattr(store, "_pool", None)
+        return isinstance(pool, Pool) and pool in self._pools and not pool.is_closed
 
     def start_proxy(self) -> Settings:
         """Keep a proxy running from now on, and return its settings. Raises ConfigError."""

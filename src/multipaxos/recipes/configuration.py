@@ -7,7 +7,7 @@ True
 ...     settings["colour"]
 'blue'
 """
-# ruff: noqa: SLF001 - the views of this module work together
+# ruff: noqa: SLF001 - the public classes take the private coroutines of their base
 
 import os
 import threading
@@ -25,15 +25,14 @@ from multipaxos.client.watching import Change
 from multipaxos.errors import MultipaxosError
 from multipaxos.recipes.calls import Call, Job, is_outage, log
 from multipaxos.recipes.leases import logging_errors
+from multipaxos.recipes.loading import Preloader, load
 from multipaxos.recipes.recipe import Recipe, Source
 from multipaxos.system.forking import notice_fork, restart_after_fork
 
 V = TypeVar("V", default=Any)
 
-READ_TOGETHER = 1000
-"""The most keys that one request reads."""
 FIRST_READ_SECONDS = 0.1
-"""With a call's grace, how long the first read waits if it can fall back on an early view."""
+"""With a call's grace, how long the first read waits if it can fall back on a preload."""
 FALSE_IN_JSON = frozenset({"false", "null"})
 
 _following: "dict[Job, BaseConfiguration[Any]]" = {}
@@ -119,12 +118,12 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
         """Why the changes are not followed. None if they are, or if the view was closed."""
         self._first_use: dict[int, threading.Lock] | None = None
         """While the view waits for its first use: the lock of each process for loading it."""
-        self._early: _EarlyView | None = None
+        self._preloader: Preloader | None = None
         self._changing = threading.RLock()
-        self._begin()
-
-    def _begin(self) -> None:
-        """Load the view, if that needs no ``async with``."""
+        if isinstance(store := self.value, Value) and store._make_pool:
+            self._first_use, self._preloader = {}, Preloader(store, store._make_pool(), prefix)
+        elif not self.is_async:
+            finish(self._open())
 
     @override
     def __getitem__(self, name: str) -> V:
@@ -182,18 +181,16 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
         return self._codec.decode(self._prefix + name, text)
 
     async def _open(self) -> None:
-        """Load the view and follow the changes. In an outage, begin with the early view."""
-        early = self._early if self._early and self._early.is_loaded else None
+        """Load the view and follow the changes. In an outage, begin with what was preloaded."""
+        loaded = self._preloader.loaded if self._preloader else None
         try:
-            with self._call(FIRST_READ_SECONDS if early else None) as call:
-                await self._read(call, is_reported=False)
+            with self._call(FIRST_READ_SECONDS if loaded else None) as call:
+                loaded = await load(self._prefix, call)
         except MultipaxosError as error:
-            if early is None or not is_outage(error):
+            if loaded is None or not is_outage(error):
                 raise
-            # Its thread may go on meanwhile. In this order, no change is missed.
-            self._from_link, self._read_in = early._from_link, early._read_in
-            self._texts = early._texts
-        self._stop()
+        self._texts, self._read_in, self._from_link = loaded
+        self._preloader = None
         self._start()
 
     async def _refresh(self) -> None:
@@ -208,23 +205,14 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
         with self._call() as call:
             await self._read(call)
 
-    async def _read(self, call: Call, *, is_reported: bool = True) -> None:
-        """Show all values as they are now, and note from which link on changes are due."""
-        begin, _ = await call.execute("EXISTS", self._prefix)
-        names = await call.names_under(self._prefix)
-        texts: dict[str, str] = {}
-        read_in: dict[str, int] = {}
-        for at in range(0, len(names), READ_TOGETHER):
-            part = names[at : at + READ_TOGETHER]
-            keys = [self._prefix + name for name in part]
-            link, found = await call.execute("MGET", *keys)
-            texts |= {name: it for name, it in zip(part, found, strict=True) if it is not None}
-            read_in |= dict.fromkeys(keys, link)
+    async def _read(self, call: Call) -> None:
+        """Show all values as they are now."""
+        loaded = await load(self._prefix, call)
         with self._changing:
-            if begin >= self._from_link:  # Otherwise the follower has overtaken this read.
-                before, self._texts = self._texts, texts
-                self._from_link, self._read_in = begin, read_in
-                self._report(before, sorted({*before, *texts}) if is_reported else [])
+            if loaded.from_link >= self._from_link:  # Otherwise the follower has overtaken it.
+                before = self._texts
+                self._texts, self._read_in, self._from_link = loaded
+                self._report(before, sorted({*before, *self._texts}))
 
     async def _follow(self, call: Call) -> None:
         gap_end = 0
@@ -274,9 +262,6 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
         if follower is not None:
             _following.pop(follower, None)
             follower.stop()
-        early, self._early = self._early, None
-        if early is not None:
-            early._stop()
 
     def _after_fork(self) -> None:
         self._failure = "belongs to the event loop of the process that this one was forked from"
@@ -299,7 +284,7 @@ class Configuration(BaseConfiguration[V]):
     def close(self) -> None:
         """Stop following changes; the view keeps its last values."""
         notice_fork()
-        follower, self._first_use = self._follower, None
+        follower, self._first_use, self._preloader = self._follower, None, None
         self._stop()
         if follower is not None:
             follower.join()
@@ -312,50 +297,10 @@ class Configuration(BaseConfiguration[V]):
         self.close()
 
     @override
-    def _begin(self) -> None:
-        if isinstance(self.value, Value) and (twin := self.value._twin()):
-            self._first_use, self._early = {}, _EarlyView(twin, self._prefix, json=False)
-        else:
-            finish(self._open())
-
-    @override
     def _after_fork(self) -> None:
         self._changing = threading.RLock()
         self._stop()
         self._start()
-
-
-class _EarlyView(Configuration[str]):
-    """
-    Follows the settings until their first read, in case that read falls into an outage.
-
-    It has a store of its own. Its thread may begin before gevent patches a forked worker, and its
-    connections would then be unfit for the program.
-    """
-
-    is_loaded = False
-
-    @override
-    def _begin(self) -> None:
-        self._start()
-
-    @override
-    async def _follow(self, call: Call) -> None:
-        process = os.getpid()
-        try:
-            while not self.is_loaded:
-                try:
-                    await self._read(call)
-                    self.is_loaded = True
-                except ClosedError:
-                    self._stop()
-                    return
-                except Exception:  # noqa: BLE001 - the first read reports what is wrong
-                    await call.sleep(1)
-            await super()._follow(call)
-        finally:
-            if os.getpid() == process:  # Under gevent, the parent's thread also ends in a child.
-                self.value.close()
 
 
 class AsyncConfiguration(BaseConfiguration[V]):

@@ -1,5 +1,6 @@
 """When a schedule is due. All times are milliseconds since the Unix epoch."""
 
+import re
 from collections.abc import Iterator
 from datetime import datetime, tzinfo
 from itertools import count, islice, takewhile
@@ -12,6 +13,7 @@ from multipaxos.recipes.periods import zone_of
 COUNTED = 10_000
 """No more skipped times are counted, because a year has millions of them."""
 EVERY_SECONDS_MIN = 0.001
+_TIME_OF_DAY_WITH_SECONDS = re.compile(r"\s*\S+(\s+[^*\s]\S*){2}(\s+\S+){3}\s*")
 
 
 class DueTimes:
@@ -32,6 +34,8 @@ class DueTimes:
                 raise ValueError(f"every_seconds must be 0.001 or more, not {every_seconds!r}")
             if zone is not None:
                 raise ValueError("zone needs cron, because every_seconds counts from 1970 in UTC")
+        if zone is not None and _TIME_OF_DAY_WITH_SECONDS.fullmatch(cron or ""):
+            raise ValueError(f"summer time could double or skip {cron!r}: leave out the seconds")
         self._cron, self._zone = cron, zone_of(zone)
         self._interval = round(1000 * (every_seconds or 0))
         try:

@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from math import ceil, floor, inf, log2
 from typing import TypeAlias
+from weakref import WeakSet
 
 from multipaxos.errors import MultipaxosError
 from multipaxos.machines.keyspace.lock_records import revoked
@@ -101,6 +102,10 @@ def logging_errors() -> Iterator[None]:
         log.exception("a callback raised an exception")
 
 
+all_leases: "WeakSet[Leases]" = WeakSet()
+"""The holders in this process."""
+
+
 class Leases:
     """The holds of one holder, which may have *given* a name. Threads may share it."""
 
@@ -136,6 +141,7 @@ class Leases:
         self._tick_seconds = min(tick_seconds, TICK_SECONDS_MAX)
         self.after_fork()
         tell_after_fork(self)
+        all_leases.add(self)
 
     def after_fork(self) -> None:
         """Forget all holds: they belong to the parent."""
@@ -239,6 +245,10 @@ class Leases:
         if hold.is_kept or hold.on_lost is not None or self.keeps_all:
             self.start_keeper()
         self._set_doubt(is_in_doubt=False)
+
+    def forget_all(self) -> None:
+        """Stop trusting all holds, because their keys are about to be deleted."""
+        self._remove(self.holds)
 
     def _remove(self, holds: Sequence[Hold]) -> list[Hold]:
         """Stop trusting *holds*; return those that were listed."""

@@ -47,7 +47,14 @@ class _Use:
 
     def __init__(self, hold: Hold) -> None:
         # A finalizer may run in a thread that holds any lock, so it only sets a flag.
-        finalize(self, setattr, hold, "is_dropped", True).atexit = False  # noqa: FBT003
+        self._finalizer = finalize(self, setattr, hold, "is_dropped", True)  # noqa: FBT003
+        self._finalizer.atexit = False
+
+    @override
+    def __reduce__(self) -> tuple[type[None], tuple[()]]:
+        """Keep the claim for good, because nobody can tell how long a pickled copy is in use."""
+        self._finalizer.detach()
+        return type(None), ()
 
     def __deepcopy__(self, _: object) -> Self:
         return self

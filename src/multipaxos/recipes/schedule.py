@@ -16,6 +16,7 @@ from datetime import datetime, tzinfo
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from math import inf
+from threading import main_thread
 from typing import Any, Literal, NamedTuple, TypeAlias, Unpack
 
 import msgspec
@@ -227,9 +228,12 @@ class BaseSchedule(KeyedRecipe):
             try:
                 await self._call_job(partial(shift.job, due, hold.token))
                 ended = replace(run, outcome="done")
-            except (Exception, SystemExit):  # noqa: BLE001 - a job may raise anything
+            except (Exception, SystemExit) as error:  # noqa: BLE001 - a job may raise anything
                 log.exception("the job %r for %s raised an exception", self.key, due)
-                ended = replace(run, outcome="raised")
+                # While atexit waits in stop(), Python refuses new threads. That is a way to die.
+                is_exiting = shift.stopped.is_set() and not main_thread().is_alive()
+                if not (is_exiting and isinstance(error, RuntimeError)):
+                    ended = replace(run, outcome="raised")
 
         if run.outcome == "running" and self.leases.is_held(hold):
             await (self.runner.work_until(hold.ended, work()) if self.is_async else work())

@@ -3,7 +3,6 @@
 import os
 import threading
 import uuid
-from collections.abc import Callable
 from functools import partial
 
 import redis
@@ -17,7 +16,8 @@ from writer import ReportingHandler, write
 
 from multipaxos import redis_url
 
-PAUSE_SECONDS = 0.5
+PAUSE_SECONDS = 2.0
+"""The pause between two tasks. RQ forks for each, and must keep up on a busy machine."""
 
 client = redis.Redis.from_url(redis_url(store, database=4), socket_timeout=None)
 
@@ -65,8 +65,8 @@ def send(queue: str, key: str) -> int:
 def with_writers() -> FastAPI:
     """Start the writers, and return an application that shows what has become of their writes."""
     ReportingHandler.install()
-    steps: list[Callable[[str], int]] = [count_in_session, *(partial(send, it) for it in SENDERS)]
-    for step in steps:
+    threading.Thread(target=write, args=(count_in_session, 0.5), daemon=True).start()
+    for step in (partial(send, queue) for queue in SENDERS):
         threading.Thread(target=write, args=(step, PAUSE_SECONDS), daemon=True).start()
     app = FastAPI()
 
