@@ -11,8 +11,8 @@ try:
     from multipaxos.cli import main
 except ModuleNotFoundError as missing:
     sys.stderr.write(
-        f'This Python has no module {missing.name}: run "make demo" once and then use '
-        ".venv/bin/python, or: pip install .\n"
+        f"This Python has no module {missing.name}: activate .venv if you have it, or run: "
+        "python -m pip install .\n"
     )
     sys.exit(2)
 

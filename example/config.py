@@ -6,8 +6,8 @@ from pathlib import Path
 
 if missing := [name for name in ("composable_paxos", "msgspec", "twisted") if not find_spec(name)]:
     raise SystemExit(
-        f"This Python lacks {', '.join(missing)}. In a checkout, run 'make demo' in the folder "
-        "above, then type '. ../.venv/bin/activate' here. README.md has the other ways."
+        f"This Python lacks {', '.join(missing)}. In a checkout, activate the .venv in the folder "
+        "above, or run 'python -m pip install ..' here. README.md has the details."
     )
 
 try:

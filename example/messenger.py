@@ -174,7 +174,14 @@ class Messenger(DatagramProtocol):
                 file.write(msgspec.json.encode([state, checksum(state)]) + b"\n")
                 file.flush()
                 os.fsync(file.fileno())
-            new.replace(self.file)
+            for attempts_left in reversed(range(50)):
+                try:
+                    new.replace(self.file)
+                    break
+                except PermissionError:  # On Windows, a virus scanner may have the file open.
+                    if not attempts_left:
+                        raise
+                    time.sleep(0.1)
             if sys.platform != "win32":  # The new name must reach the disk, too.
                 folder = os.open(self.file.parent, os.O_RDONLY)
                 os.fsync(folder)

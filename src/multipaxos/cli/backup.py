@@ -47,7 +47,8 @@ def backup(targets: Targets, path: Path, force: bool, quiet: bool, stale: bool) 
 
     The copy is consistent. Without --stale, it has every write that was acknowledged before the
     command began. The cluster keeps serving. FILE appears when it is whole and on disk, or not at
-    all. "multipaxos inspect" checks it, and "multipaxos restore" begins a new cluster with it.
+    all. "multipaxos inspect" checks it, and on Linux or macOS "multipaxos restore" begins a new
+    cluster with it.
 
     Exit code 0: the copy is complete. Exit code 1: there is none. Exit code 2: FILE exists, or the
     command is invalid.

@@ -21,7 +21,7 @@ from typing_extensions import override
 from multipaxos.configuration.address import ConfigError
 from multipaxos.errors import capitalized
 from multipaxos.system.garbage import no_garbage_collection
-from multipaxos.system.platforms import why_no_servers
+from multipaxos.system.platforms import IS_WINDOWS
 
 EXIT_FAILED = 1
 EXIT_USAGE = 2
@@ -30,10 +30,8 @@ EXIT_UNDECIDED = 4
 EXIT_INTERRUPTED = 128 + signal.SIGINT
 EXIT_BROKEN_PIPE = 128 + 13  # SIGPIPE, which Windows lacks.
 
-FOR_SERVERS = frozenset(
-    {"server", "proxy", "valkey", "restore", "cluster", "demo", "bench", "lock", "ready"}
-)
-"""The commands that only work on a system that can run servers."""
+REFUSED_HERE = frozenset({"valkey", "restore", "bench", "lock"} if IS_WINDOWS else ())
+"""The commands that do not work on this system."""
 NOT_HERE = "Needs Linux or macOS."
 WANTS_JSON = "multipaxos.wants_json"
 """A key in a context's ``meta``: whether the command has the option --json, and was given it."""
@@ -138,8 +136,8 @@ class Commands(click.Group):
         """Return the command *cmd_name*; None if there is none."""
         if cmd_name not in self.homes:
             return None
-        if cmd_name in FOR_SERVERS and (why := why_no_servers()):
-            return _refusal(cmd_name, why)
+        if cmd_name in REFUSED_HERE:
+            return _refusal(cmd_name)
         module = _load(self.homes[cmd_name][0])
         if hasattr(module, "__path__"):
             module = _load(f"{module.__name__}.{cmd_name}")
@@ -202,7 +200,7 @@ class Commands(click.Group):
             raise FailedError(error_as_json(error), error.exit_code) from error
 
     def _summary(self, name: str) -> str:
-        return NOT_HERE if name in FOR_SERVERS and why_no_servers() else self.homes[name][1]
+        return NOT_HERE if name in REFUSED_HERE else self.homes[name][1]
 
 
 def _load(name: str) -> ModuleType:
@@ -215,11 +213,13 @@ def _load(name: str) -> ModuleType:
     return module
 
 
-def _refusal(name: str, why: str) -> click.Command:
-    """Return a stand-in for the command *name*, which says *why* it cannot work here."""
+def _refusal(name: str) -> click.Command:
+    """Return a stand-in for the command *name*, which says that it cannot work here."""
 
     def refuse() -> None:
-        raise BadInputError(f"multipaxos {name} does not work on this system: {why}.")
+        raise BadInputError(
+            f"multipaxos {name} needs Linux or macOS: run it in WSL or a container."
+        )
 
     return click.Command(
         name,
@@ -249,7 +249,7 @@ def _refuse_closed_output() -> None:
     if sys.stdout is None:
         sys.stderr.write(
             "Standard output is closed, so nothing was done. To discard the output, use > "
-            "/dev/null.\n"
+            f"{os.devnull}.\n"
         )
         sys.exit(EXIT_USAGE)
 

@@ -2,9 +2,8 @@
 
 import os
 import stat
-import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
@@ -12,6 +11,7 @@ import click
 
 from multipaxos.cli.entry import BadInputError, FailedError, writing
 from multipaxos.system.files import atomic_file
+from multipaxos.system.native import native
 
 
 @contextmanager
@@ -54,16 +54,7 @@ def _refuse(path: Path, *, may_replace: bool) -> None:
 @contextmanager
 def taking_turns(folder: Path) -> Iterator[None]:
     """Wait for other commands that work in *folder*, so that no change is lost or mixed."""
-    if sys.platform == "win32":
-        yield
-        return
-    import fcntl
-
-    with writing(folder, BadInputError):
-        opened = os.open(folder, os.O_RDONLY)
-    try:
+    with ExitStack() as stack:
         with writing(folder, BadInputError):
-            fcntl.flock(opened, fcntl.LOCK_EX)
+            stack.enter_context(native.locked_directory(folder))
         yield
-    finally:
-        os.close(opened)

@@ -94,4 +94,6 @@ def refresh(names: Iterable[str]) -> None:
 def _addresses_of(name: str, flags: int = 0) -> tuple[str, ...]:
     found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM, flags=flags)
     numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
-    return tuple(socket.getnameinfo(where, numeric)[0] for *_, where in found)
+    addresses = (socket.getnameinfo(where, numeric)[0] for *_, where in found)
+    # A server on "localhost" uses IPv4, and Windows would try ::1 in vain for two seconds.
+    return tuple(sorted(addresses, key=lambda address: address == "::1"))

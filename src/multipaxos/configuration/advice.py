@@ -2,7 +2,10 @@
 
 import re
 import shlex
+import sys
 from collections.abc import Mapping, Sequence
+
+REMOVE = "del" if sys.platform == "win32" else "rm"
 
 _COMMAND = re.compile(
     r"(?<=')multipaxos (?:backup|execute|get|members|recover|rules|set|status|upgrade)\b[^']*(?=')"
@@ -36,6 +39,8 @@ def after_lost_votes(lost: Sequence[str]) -> str:
 def quoted(word: object) -> str:
     """Return *word* as a shell needs it; in double quotes, since the command is in single ones."""
     text = str(word)
+    if sys.platform == "win32":
+        return text if re.fullmatch(r"[\w.:/\\-]+", text) else f'"{text}"'
     return (
         text if shlex.quote(text) == text else '"{}"'.format(re.sub(r'[\\"$`]', r"\\\g<0>", text))
     )

@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred
 from multipaxos.client.errors import NotReachableError
 from multipaxos.embedding.guest_reactor import Alarm, GuestReactor, Host
 from multipaxos.errors import MultipaxosError
+from multipaxos.runtime.ports import NotStartedError
 from multipaxos.system.forking import let_go
 
 A = TypeVar("A")
@@ -123,6 +124,10 @@ def _twisted_host(reactor: Any) -> Host:
 def _asyncio_host(loop: asyncio.AbstractEventLoop) -> Host:
     from twisted.internet.asyncioreactor import AsyncioSelectorReactor  # noqa: PLC0415 - optional
 
+    if isinstance(loop, getattr(asyncio, "ProactorEventLoop", ())):
+        raise NotStartedError(
+            "ReplicatedValue cannot run in Windows' default event loop: use join_async instead"
+        )
     close_reactors()
     if loop not in _reactors:
         _reactors[loop] = AsyncioSelectorReactor(loop)

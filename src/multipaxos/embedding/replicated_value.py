@@ -51,6 +51,7 @@ from multipaxos.runtime.ports import (
 from multipaxos.runtime.server import Server
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import Children, notice_fork, tell_after_fork
+from multipaxos.system.platforms import IS_WINDOWS
 from multipaxos.text_file import user_path
 
 _log = logging.getLogger("multipaxos")
@@ -226,7 +227,8 @@ class ReplicatedValue(AsyncMethods):
         )
         event_loop.reactor.on_fault = partial(self._report_fault, server)
         try:
-            self._children = self._children or Children()
+            if not IS_WINDOWS:  # It cannot fork.
+                self._children = self._children or Children()
             server.listen()
             options = self.options
             trouble = None if options.listen else why_unreachable(options.config, options.uid)

@@ -18,8 +18,3 @@ Reading order:
 7. For ``redis_url``, ``proxy_supervisor`` keeps a second background process, ``proxy``, running.
 8. ``isolation``: the private cluster of a test run.
 """
-
-from multipaxos.system.platforms import why_no_servers
-
-if _why := why_no_servers():
-    raise ImportError(f"join does not work on this system: {_why}")

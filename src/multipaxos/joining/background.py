@@ -8,15 +8,12 @@ gunicorn stops if it reaps such a child.
 
 import json
 import os
-import signal
 import socket
 import sys
 import time
-from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from threading import Thread
-from typing import Any, TypeVar
+from typing import Any
 
 from multipaxos.joining.directory import (
     PROXY_LOCKS,
@@ -29,8 +26,7 @@ from multipaxos.joining.directory import (
     write_status,
 )
 from multipaxos.system.clock import boot_seconds
-
-T = TypeVar("T")
+from multipaxos.system.native import native
 
 ORDER_VARIABLE = "MULTIPAXOS_JOINED"
 """Holds the settings as JSON. Other users could read the secrets in a command line."""
@@ -45,14 +41,14 @@ LOCK_ATTEMPTS, LOCK_PAUSE_SECONDS = 10, 0.05
 
 def main() -> int:
     """Run the server or the proxy, unless the directory has it already; return the exit code."""
-    _leave_the_program()
+    native.leave_the_program()
     directory, order = Path(sys.argv[1]), json.loads(os.environ.pop(ORDER_VARIABLE))
     return (_run_proxy if "proxy" in sys.argv[2:] else _run_server)(directory, order)
 
 
 def _run_server(directory: Path, order: dict[str, Any]) -> int:
     locks = Locks(directory)
-    if not _as_orphan(lambda: _take_lock(locks)):
+    if not native.as_orphan(lambda: _take_lock(locks)):
         return 0
     fingerprint, failure = order["fingerprint"], read_status(directory).failure
     status = ServerStatus(
@@ -83,7 +79,7 @@ def _take_lock(locks: Locks) -> bool:
 def _run_proxy(directory: Path, order: dict[str, Any]) -> int:
     locks = Locks(directory, PROXY_LOCKS)
     # A client that connects during the slow imports waits in the socket's backlog.
-    if (listener := _as_orphan(lambda: _take_port(locks, *order["address"]))) is None:
+    if (listener := native.as_orphan(lambda: _take_port(locks, *order["address"]))) is None:
         return 0
     Thread(
         target=_stop_when_unused, args=(locks, USERS + order["fingerprint"]), daemon=True
@@ -106,41 +102,8 @@ def _take_port(locks: Locks, host: str, port: int) -> socket.socket | None:
                 sys.exit(f"the proxy of redis_url cannot listen at {host}:{port}: {why}")
             time.sleep(LOCK_PAUSE_SECONDS)
         else:
-            return listener if locks.take(SERVER) else None
+            return listener if _take_lock(locks) else None
     return None
-
-
-def _as_orphan(claim: Callable[[], T]) -> T | None:
-    """
-    Fork, and return the result of *claim* in the child. The parent gets None, and then exits.
-
-    A program that waits for all its children would otherwise wait for the server, and the server
-    for the program.
-    """
-    if os.getppid() == 1:
-        return claim()  # A program that is process 1 would adopt an orphan, and never reap it.
-    reading, writing = os.pipe()
-    with os.fdopen(reading, "rb") as from_child, os.fdopen(writing, "wb") as to_parent:
-        if os.fork():
-            to_parent.close()
-            if not from_child.read():
-                with suppress(ChildProcessError):  # The program may have passed on SIG_IGN.
-                    os.wait()  # The child has lost, and a container may have no init to reap it.
-            return None
-        if claimed := claim():
-            os.setsid()
-            to_parent.write(b"won")
-        return claimed
-
-
-def _leave_the_program() -> None:
-    """Leave the program's terminal, and close the sockets and pipes that it has passed on."""
-    with suppress(PermissionError):  # It already leads a session.
-        os.setsid()
-    for name in os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd"):  # noqa: PTH208
-        if int(name) > sys.stderr.fileno():
-            with suppress(OSError):
-                os.close(int(name))
 
 
 def _stop_when_unused(locks: Locks, users: int) -> None:
@@ -153,7 +116,7 @@ def _stop_when_unused(locks: Locks, users: int) -> None:
                 break  # The directory was deleted, so no process can come back to it.
         else:
             used_at = boot_seconds()
-    os.kill(os.getpid(), signal.SIGTERM)
+    native.terminate_self()
 
 
 if __name__ == "__main__":

@@ -6,8 +6,6 @@ forked child does not inherit it. But closing any descriptor of the file release
 process, so each process has only one :class:`Locks` for a file.
 """
 
-import errno
-import fcntl
 import json
 import os
 from contextlib import suppress
@@ -15,6 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from multipaxos.system.files import atomic_file
+from multipaxos.system.native import native
+from multipaxos.system.platforms import IS_WINDOWS
 
 SERVER = 0
 """The byte that the server locks. Only the holder of this lock may write the server's files."""
@@ -22,6 +22,8 @@ RELAY = 1
 """The byte that is locked by the one process of the program that writes the replica's log lines."""
 USERS = 2
 """Each process that wants a server shares the lock on this byte plus its settings' fingerprint."""
+FINGERPRINT_BYTES = 7
+"""The fingerprint is a position in a file, so it must be well below 2**63."""
 
 CONFIG, LOG, STATUS, OWNER = "cluster.toml", "server.log", "server.note", "replica"
 """The names of the files. The owner is the entry to which the directory belongs."""
@@ -51,11 +53,12 @@ class Locks:
                     return
         directory = self._path.parent
         # Root would leave files behind that the directory's user cannot open.
-        if os.geteuid() == 0 and directory.exists() and directory.stat().st_uid != 0:
+        is_root = not IS_WINDOWS and os.geteuid() == 0
+        if is_root and directory.exists() and directory.stat().st_uid != 0:
             raise PermissionError(f"{directory} belongs to another user: run as that user")
         # The old descriptor is not closed, because its number may belong to another file by now.
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT, 0o600)
+        descriptor = native.open_private(self._path)
         self._opened = descriptor, os.fstat(descriptor)
 
     @property
@@ -66,19 +69,12 @@ class Locks:
 
     def take(self, byte: int, *, is_shared: bool = False) -> bool:
         """Lock *byte*, unless another process is in the way; return whether it is locked now."""
-        kind = fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX
-        try:
-            fcntl.lockf(self.descriptor, kind | fcntl.LOCK_NB, 1, byte)
-        except OSError as error:
-            if error.errno in (errno.EACCES, errno.EAGAIN):
-                return False
-            raise
-        return True
+        return native.lock_bytes(self.descriptor, byte, is_shared=is_shared)
 
     def release(self, byte: int) -> None:
         """Unlock *byte*, if this process has locked it."""
         if self._opened is not None:
-            fcntl.lockf(self.descriptor, fcntl.LOCK_UN, 1, byte)
+            native.unlock_bytes(self.descriptor, byte)
 
     def want(self, fingerprint: int | None) -> None:
         """Show that this process wants the server with these settings, and no other server."""
@@ -89,21 +85,16 @@ class Locks:
             self.take(USERS + fingerprint, is_shared=True)
 
     def has_server(self) -> bool:
-        """Tell whether another process has the lock SERVER. Asking does not disturb a start."""
-        try:
-            os.lockf(self.descriptor, os.F_TEST, 1)  # It tests the file's position, which stays 0.
-        except (BlockingIOError, PermissionError):
-            return True
-        return False
+        """Tell whether another process has the lock SERVER."""
+        return native.is_first_byte_locked(self.descriptor)
 
     def has_users(self) -> bool:
         """Tell whether another process wants a server, with whatever settings."""
-        try:
-            fcntl.lockf(self.descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 0, USERS)
-        except OSError:
-            return True
-        fcntl.lockf(self.descriptor, fcntl.LOCK_UN, 0, USERS)
-        return False
+        with suppress(OSError):
+            if native.lock_bytes(self.descriptor, USERS, 256**FINGERPRINT_BYTES):
+                native.unlock_bytes(self.descriptor, USERS, 256**FINGERPRINT_BYTES)
+                return False
+        return True
 
 
 class ServerStatus(NamedTuple):
@@ -126,7 +117,7 @@ class ServerStatus(NamedTuple):
 def own_network() -> int:
     """Return the id of this process's network namespace, or 0. Each container has its own."""
     with suppress(OSError):
-        return Path("/proc/self/ns/net").stat().st_ino
+        return 0 if IS_WINDOWS else Path("/proc/self/ns/net").stat().st_ino
     return 0
 
 

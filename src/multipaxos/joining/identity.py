@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from multipaxos.configuration.address import ConfigError
-from multipaxos.configuration.advice import quoted
+from multipaxos.configuration.advice import REMOVE, quoted
 from multipaxos.joining.directory import OWNER, STOPPED_SUFFIX, read_line
 from multipaxos.joining.entries import Entry, listed, look_up, read_entry
 from multipaxos.joining.settings import VARIABLES, Settings
@@ -86,7 +86,7 @@ def check_startable(directory: Path, own: Entry) -> None:
     if reason := read_line(stopped):
         raise ConfigError(
             f"{own.uid} has stopped, and a restart alone would not help: {reason.rstrip('.')}. "
-            f"When you have dealt with that, run 'rm {quoted(stopped)}'"
+            f"When you have dealt with that, run '{REMOVE} {quoted(stopped)}'"
         )
     check_writable(directory)
     found = look_up(own)

@@ -1,11 +1,8 @@
-"""Starts the background process of a server or a proxy, and reaps it."""
+"""Starts the background process of a server or a proxy."""
 
 import json
 import os
 from dataclasses import asdict, astuple
-
-# If gevent patches these two later, its versions work only in the main thread.
-from os import posix_spawn, waitpid
 
 from multipaxos.joining import background
 from multipaxos.joining.directory import LOG
@@ -13,6 +10,7 @@ from multipaxos.joining.entries import Entry
 from multipaxos.joining.files import client_keys, proxy_passwords
 from multipaxos.joining.program import interpreter, module_path
 from multipaxos.joining.settings import Settings
+from multipaxos.system.native import native
 
 NOT_INHERITED = ("MULTIPAXOS_", "NOTIFY_SOCKET", "WATCHDOG_")
 """The server gets no variable that begins like this. Those variables are meant for the program."""
@@ -45,21 +43,6 @@ def _launch(settings: Settings, own: Entry | None, *role: str, **more: object) -
     variables = {name: text for name, text in inherited if not name.startswith(NOT_INHERITED)}
     variables[background.ORDER_VARIABLE] = json.dumps(order)
     variables["PYTHONPATH"] = module_path()
-    appending = os.O_WRONLY | os.O_CREAT | os.O_APPEND
-    streams = [
-        (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
-        (os.POSIX_SPAWN_OPEN, 1, str(settings.directory / LOG), appending, 0o600),
-        (os.POSIX_SPAWN_DUP2, 1, 2),
-    ]
-    python = interpreter()
-    words = [python, "-P", "-m", background.__name__, str(settings.directory), *role]
-    # Popen would wait for a pipe to close, which a worker that is forked meanwhile keeps open.
-    return posix_spawn(python, words, variables, file_actions=streams, setsigmask=())
-
-
-def has_ended(child: int) -> bool:
-    """Tell whether the process *child* has ended. If so, it is reaped."""
-    try:
-        return waitpid(child, os.WNOHANG)[0] != 0
-    except ChildProcessError:
-        return True  # The program has reaped it, as gunicorn's master does.
+    variables["PYTHONIOENCODING"] = "utf-8"
+    words = [interpreter(), "-P", "-m", background.__name__, str(settings.directory), *role]
+    return native.spawn(words, variables, settings.directory / LOG)

@@ -6,9 +6,10 @@ from math import inf
 from pathlib import Path
 
 from multipaxos.joining.directory import PROXY_LOCKS, Locks
-from multipaxos.joining.launch import has_ended, launch_proxy
+from multipaxos.joining.launch import launch_proxy
 from multipaxos.joining.settings import Settings
 from multipaxos.system.clock import boot_seconds
+from multipaxos.system.native import native
 
 START_SECONDS = 20.0
 """How long ``redis_url`` waits for the port. On an idle machine, it takes a tenth of a second."""
@@ -49,7 +50,7 @@ class ProxySupervisor:
         return not self._has_child()
 
     def _has_child(self) -> bool:
-        if (child := self._child) is not None and has_ended(child):
+        if (child := self._child) is not None and native.has_ended(child):
             self._child = None
         return self._child is not None
 

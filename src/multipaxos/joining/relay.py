@@ -2,10 +2,10 @@
 
 import json
 import logging
-import os
 from pathlib import Path
 
 from multipaxos.joining.directory import LOG, Locks, write_file
+from multipaxos.system.native import native
 
 LOG_BYTES_MAX = 2**20
 """A longer log is moved to a second file, which replaces the previous one."""
@@ -23,7 +23,7 @@ def relay_log(directory: Path, locks: Locks, *, skips: bool = False) -> None:
     """
     path = directory / LOG
     size = path.stat().st_size if path.exists() else 0
-    position = int.from_bytes(os.pread(locks.descriptor, POSITION_BYTES, 0))
+    position = int.from_bytes(native.file_calls.pread(locks.descriptor, POSITION_BYTES, 0))
     if size == position:
         return
     with path.open("a+b") as file:
@@ -36,7 +36,7 @@ def relay_log(directory: Path, locks: Locks, *, skips: bool = False) -> None:
             write_file(path.with_name(f"{LOG}.1"), file.read(), is_durable=False)
             # The server appends to this file, so it continues at the beginning.
             position = file.truncate(0)
-    os.pwrite(locks.descriptor, position.to_bytes(POSITION_BYTES), 0)
+    native.file_calls.pwrite(locks.descriptor, position.to_bytes(POSITION_BYTES), 0)
     for line in () if skips else whole_lines.decode(errors="replace").splitlines():
         _relay(line)
 

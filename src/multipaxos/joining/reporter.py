@@ -1,7 +1,5 @@
 """Tells the program and its operator how the replica's server is doing."""
 
-import os
-import signal
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import zip_longest
@@ -23,6 +21,7 @@ from multipaxos.runtime.node.status import WAITS_TO_BE_ADDED
 from multipaxos.runtime.operations.restore import beginning_path
 from multipaxos.runtime.ports import NotStartedError
 from multipaxos.runtime.server import Server
+from multipaxos.system.native import native
 
 LOOK_SECONDS = 1.0
 FIRST_REMINDER_LOOKS = 10
@@ -111,7 +110,7 @@ class StatusReporter:
         self._needless_looks = self._needless_looks + 1 if is_needless else 0
         if self._needless_looks == RETIREMENT_LOOKS:
             self._tell(is_retired=True)
-            os.kill(os.getpid(), signal.SIGTERM)
+            native.terminate_self()
 
     def _advice(self, server: Server) -> Iterator[str]:
         charter = server.replica.snapshot.charter

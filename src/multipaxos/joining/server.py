@@ -1,7 +1,5 @@
 """Runs a replica's server, with the options that follow from the arguments of ``join``."""
 
-import os
-import signal
 import socket
 import time
 from collections.abc import Mapping, Sequence
@@ -19,6 +17,7 @@ from multipaxos.joining.settings import Settings
 from multipaxos.joining.tuning import LEASE_READS
 from multipaxos.runtime.options import ALL_ADDRESSES, ServerOptions, network_versions
 from multipaxos.runtime.process import run_server
+from multipaxos.system.native import native
 
 LOOKUP_SECONDS = 1.0
 
@@ -73,4 +72,4 @@ def _stop_if_mistaken(listening: Address, others: Sequence[Entry]) -> None:
     while not (versions := network_versions(entry.host for entry in others)):
         time.sleep(LOOKUP_SECONDS)
     if listening.host != ALL_ADDRESSES[min(versions)]:
-        os.kill(os.getpid(), signal.SIGTERM)
+        native.terminate_self()

@@ -14,6 +14,7 @@ from typing import Any, Self, TypeAlias, TypeVar
 from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.config import SERVERS_MAX, Config
 from multipaxos.configuration.in_code import mistakes_in
+from multipaxos.joining.directory import FINGERPRINT_BYTES
 from multipaxos.joining.entries import PROXY_PORT_OFFSET, Entry, named_like_this_host, read_entry
 from multipaxos.joining.program import is_frozen
 from multipaxos.joining.tuning import read_tuning
@@ -28,8 +29,6 @@ Texts: TypeAlias = str | Sequence[str]
 CLUSTER = "joined"
 """The name of every joined cluster. Their secrets keep the clusters apart."""
 PRIVATE_DIRECTORY = ".multipaxos"
-FINGERPRINT_BYTES = 7
-"""The fingerprint is a position in a file, so it must be well below 2**63."""
 SECRET_LENGTH_MIN = 32
 HOW_TO_GENERATE = 'generate one with: python -c "import secrets; print(secrets.token_hex(32))"'
 VARIABLES = {

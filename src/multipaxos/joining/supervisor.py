@@ -25,12 +25,13 @@ from multipaxos.joining.identity import (
     find_own,
     owner_of,
 )
-from multipaxos.joining.launch import has_ended, launch_server
+from multipaxos.joining.launch import launch_server
 from multipaxos.joining.proxy_supervisor import ProxySupervisor
 from multipaxos.joining.relay import relay_log
 from multipaxos.joining.settings import STOPPED_VARIABLE, Settings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
+from multipaxos.system.native import native
 
 TURN_SECONDS = 0.25
 LOOKUP_SECONDS, CLIENT_LOOKUP_SECONDS = 1.0, 30.0
@@ -147,7 +148,7 @@ class Supervisor:
 
     def _keep(self, thread: object) -> None:
         while self._thread is thread:
-            self._children = [child for child in self._children if not has_ended(child)]
+            self._children = [child for child in self._children if not native.has_ended(child)]
             try:
                 if self._is_used():
                     self._proxy.take_turn(self._settings)

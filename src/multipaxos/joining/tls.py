@@ -5,6 +5,7 @@ import os
 import ssl
 import tempfile
 from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from typing_extensions import override
@@ -89,7 +90,7 @@ class DerivedContext(Context):
             memory.write(own)
             context.load_cert_chain(f"/proc/self/fd/{memory.fileno()}")
             return context
-        with tempfile.NamedTemporaryFile(buffering=0) as file:
-            file.write(own)
-            context.load_cert_chain(file.name)
+        with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
+            (path := Path(folder, CERTIFICATE)).write_bytes(own)
+            context.load_cert_chain(path)
         return context

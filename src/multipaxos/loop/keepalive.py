@@ -125,6 +125,8 @@ class Keepalive:
 
 def _has_vanished(handle: socket.socket) -> bool:
     found = handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    if len(found) < _TCP_INFO.size:
+        return False  # QEMU gives only four bytes.
     retransmissions, probes, silent_milliseconds = _TCP_INFO.unpack(found)
     is_silent: bool = silent_milliseconds >= 1000 * UNACKNOWLEDGED_SECONDS
     return is_silent and retransmissions + probes >= PROBES

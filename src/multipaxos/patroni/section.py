@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from multipaxos.client import BadArgumentError, Value, connect, connect_async
+from multipaxos.configuration.advice import quoted
 from multipaxos.configuration.cluster_key import read_keys
 from multipaxos.configuration.config import Config, ConfigError, config_of
 from multipaxos.configuration.patroni import PatroniSection, parse_section
@@ -67,7 +68,9 @@ def check_host(section: Section, postgresql_directory: str | None) -> None:
     if not (existing.is_dir() and os.access(existing, os.W_OK | os.X_OK)):
         raise ConfigError(f"data_dir: this user cannot create files in {existing}")
     if existing == directory and directory.stat().st_mode & stat.S_IWOTH:
-        raise ConfigError(f"data_dir: other users can write to it: run chmod go-w {directory}")
+        raise ConfigError(
+            f"data_dir: other users can write to it: run chmod go-w {quoted(directory)}"
+        )
     if postgresql_directory and directory.is_relative_to(Path(postgresql_directory).resolve()):
         raise ConfigError("data_dir must be outside postgresql.data_dir, which Patroni may replace")
 

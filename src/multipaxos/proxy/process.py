@@ -40,6 +40,7 @@ from multipaxos.runtime.operations.standard_input import heed_input
 from multipaxos.runtime.peers.listening import BACKLOG, listen_tcp, why_not_listening
 from multipaxos.runtime.peers.resolver import Resolver
 from multipaxos.runtime.ports import NotStartedError
+from multipaxos.system.platforms import HANG_UP, IS_WINDOWS
 from multipaxos.trace import printable
 
 FINISHING_SECONDS_MAX = 10.0
@@ -138,7 +139,7 @@ class ProxyProcess:
         self._begin_log()
         self._proxy.internal_errors.start()
         # Under nohup, SIGHUP stays ignored.
-        hang_up = [signal.SIGHUP] * (signal.getsignal(signal.SIGHUP) != signal.SIG_IGN)
+        hang_up = [number for number in HANG_UP if signal.getsignal(number) != signal.SIG_IGN]
         for number in (signal.SIGINT, signal.SIGTERM, *hang_up):
             signal.signal(number, lambda *_: self._reactor.callFromThread(self._finish))
         if self._options.ends_with_input:
@@ -185,6 +186,8 @@ class ProxyProcess:
     def _listen(self, address: Address | Path, factory: Any) -> Any:
         if isinstance(address, Address):
             return listen_tcp(self._reactor, address, factory, self._keepalive)
+        if IS_WINDOWS:
+            raise NotStartedError("cannot use a Unix socket on Windows: listen at HOST:PORT")
         try:
             _remove_if_stale(address)
             return self._reactor.listenUNIX(str(address), factory, BACKLOG, mode=0o660)

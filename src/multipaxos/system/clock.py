@@ -30,7 +30,8 @@ def choose_clock(platform: str) -> int:
 boot_seconds: Callable[[], float] = (
     partial(time.clock_gettime, choose_clock(sys.platform))
     if hasattr(time, "clock_gettime")
-    else partial(time.monotonic)  # For clients on Windows, where this clock counts suspended time.
+    # On Windows, this clock counts suspended time, and time.monotonic may tick only every 16 ms.
+    else partial(time.perf_counter)
 )
 """Return the seconds since boot, or since some other fixed moment."""
 

@@ -2,12 +2,18 @@
 
 import errno
 import os
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, TypeVar
 
+from multipaxos.system.platforms import IS_WINDOWS
+
+T = TypeVar("T")
+
+SCANNER_POLLS, SCANNER_POLL_SECONDS = 100, 0.05
 NOT_SUPPORTED = {errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY}
 FULL_SYNC: int | None = None
 """The fcntl command that flushes the drive's cache on macOS, where fsync does not."""
@@ -15,6 +21,15 @@ with suppress(ImportError):
     import fcntl
 
     FULL_SYNC = getattr(fcntl, "F_FULLFSYNC", None)
+
+
+def patiently(call: Callable[..., T], *arguments: object) -> T:
+    """Make the *call*. On Windows, wait a while for a virus scanner that has its file open."""
+    for _ in range(SCANNER_POLLS if IS_WINDOWS else 0):
+        with suppress(PermissionError):
+            return call(*arguments)
+        time.sleep(SCANNER_POLL_SECONDS)
+    return call(*arguments)
 
 
 @contextmanager
@@ -34,7 +49,7 @@ def atomic_file(
             if is_durable:
                 file.flush()
                 sync_file(file.fileno())
-        (os.replace if replaces else _give_unused_name)(unfinished, path)
+        patiently(os.replace if replaces else _give_unused_name, unfinished, path)
     finally:
         with suppress(OSError):
             unfinished.unlink()
@@ -77,7 +92,7 @@ def sync_file(descriptor: int) -> None:
 
 def sync_path(path: Path) -> None:
     """Flush the file at *path* to disk, including what other processes wrote to it."""
-    descriptor = os.open(path, os.O_RDONLY)
+    descriptor = patiently(os.open, path, os.O_RDWR if IS_WINDOWS else os.O_RDONLY)
     try:
         sync_file(descriptor)
     finally:

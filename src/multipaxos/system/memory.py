@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from multipaxos.machines.pieces import pieces_with_quotes
+from multipaxos.system.platforms import IS_WINDOWS
 
-with suppress(ImportError):  # Windows runs no servers, but its commands read backups.
+with suppress(ImportError):  # Windows lacks it, so memory is not measured there.
     import resource
 
 ASSUMED_BYTES = 4 * 2**30
@@ -151,6 +152,8 @@ class Headroom:
 
 def resident_bytes() -> int:
     """Return this process's resident memory, or its peak if the current figure is unavailable."""
+    if IS_WINDOWS:
+        return 0
     try:
         pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])
     except OSError:
@@ -160,6 +163,8 @@ def resident_bytes() -> int:
 
 def _used_of(limit_bytes: int) -> int:
     """Return this process's use of whatever *limit_bytes* limits; 0 unless it runs on Linux."""
+    if IS_WINDOWS:
+        return 0
     try:
         mapped, resident, *_, data, _ = map(int, Path("/proc/self/statm").read_bytes().split())
     except OSError:

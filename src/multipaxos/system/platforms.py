@@ -1,14 +1,11 @@
-"""Which systems can run a server and its scripts. Everything else also works on Windows."""
+"""What this system can do."""
 
+import signal
+import sys
 from importlib import import_module
-from importlib.util import find_spec
 
-
-def why_no_servers() -> str | None:
-    """Return why this system cannot run a server; None if it can."""
-    if find_spec("fcntl") is not None:
-        return None
-    return "a server needs Linux or macOS; on Windows, run it in WSL or in a container"
+IS_WINDOWS: bool = sys.platform == "win32"
+HANG_UP = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()
 
 
 def why_lua_fails() -> str | None:

@@ -1,6 +1,6 @@
 """The operating system's limit on open files, which bounds the number of connections."""
 
-import resource
+from multipaxos.system.native import native
 
 RESERVED_FILES = 200
 """
@@ -15,14 +15,4 @@ def allowed_connections(connections: int) -> int:
 
     If the limit on open files is too low, first raise it as far as the system allows.
     """
-    wanted = connections + RESERVED_FILES
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= wanted:
-        return connections
-    granted = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (granted, hard))
-    except (OSError, ValueError):
-        # Some systems have a further limit that getrlimit does not report. Keep the current limit.
-        granted = soft
-    return max(1, min(connections, granted - RESERVED_FILES))
+    return max(1, native.allow_open_files(connections + RESERVED_FILES) - RESERVED_FILES)

@@ -251,7 +251,8 @@ def _words_of(act: Command) -> Command:
 
 
 def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags | os.O_NONBLOCK, 0o640)  # Do not hang on a pipe without a reader.
+    # Do not hang on a pipe without a reader.
+    return os.open(path, flags | getattr(os, "O_NONBLOCK", 0), 0o640)
 
 
 def _is_void(request: Command, outcome: Chosen) -> bool:

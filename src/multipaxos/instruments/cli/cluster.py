@@ -28,6 +28,7 @@ from multipaxos.cli.parameters import (
 )
 from multipaxos.cli.strategies import check_strategies, strategy_options
 from multipaxos.composition import compose, describe
+from multipaxos.configuration.advice import quoted
 from multipaxos.configuration.config import SERVERS_MAX, Config, built_in_config
 from multipaxos.instruments.cli.cluster_children import Children
 from multipaxos.instruments.cli.options import PAGE_OPTIONS, PORT, port_option
@@ -139,7 +140,7 @@ def _of_size(servers: int, directory: Path | None) -> tuple[Config, Path]:
     with writing(path, BadInputError):
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_config(path, config)
-    click.echo(f"To use other commands with this cluster, add --config {path}")
+    click.echo(f"To use other commands with this cluster, add --config {quoted(path)}")
     return config, path
 
 

@@ -19,6 +19,7 @@ from multipaxos.cli.parameters import (
     refuse_options,
     seconds_option,
 )
+from multipaxos.configuration.advice import quoted
 from multipaxos.instruments.attack.process import CannotStartError
 from multipaxos.instruments.course.exports import read_export
 from multipaxos.instruments.course.grading import (
@@ -131,7 +132,7 @@ def _start(name: str) -> None:
         f"Kept your {server}, and wrote" if has_server else f"Wrote {server}, which is yours, and"
     )
     click.echo(f"{first} {plumbing}, the plumbing.")
-    click.echo(f"Then: multipaxos attack --milestone 1 -- {language.interpreter} {server}")
+    click.echo(f"Then: multipaxos attack --milestone 1 -- {language.interpreter} {quoted(server)}")
 
 
 def _grade(export: Path, options: dict[str, Any]) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from multipaxos.cli.entry import EXIT_FAILED, FailedError
+from multipaxos.configuration.advice import quoted
 from multipaxos.instruments.cli.demo_cluster import DemoCluster
 from multipaxos.instruments.cli.demo_steps import INDENT, STEPS, Narrator
 from multipaxos.instruments.cli.processes import has_colour, interrupt_once
@@ -67,4 +68,4 @@ def _program() -> str:
     if found is not None and Path(found).absolute() == path.absolute():
         return path.name
     path = path.absolute()
-    return str(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)
+    return quoted(path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path)

@@ -7,7 +7,9 @@ from pathlib import Path
 import click
 
 from multipaxos.cli.entry import BadInputError, FailedError, writing
+from multipaxos.configuration.advice import quoted
 from multipaxos.instruments.example import FILES, STORE, example_folder
+from multipaxos.system.platforms import IS_WINDOWS
 
 
 @click.command()
@@ -55,4 +57,6 @@ def _write(target: Path) -> None:
         for name in (*FILES, f"{STORE}/README.md", *of_store):
             (target / name).write_bytes((source / name).read_bytes())
     click.echo(f"Wrote the example to {target}. Read its README.md, or start a server there:")
-    click.echo(f"  {sys.executable} server.py A")
+    click.echo(f"  {quoted(sys.executable)} server.py A")
+    if IS_WINDOWS and quoted(sys.executable) != sys.executable:
+        click.echo("In PowerShell, put & before that command.")

@@ -12,6 +12,7 @@ from rich.text import Text
 from multipaxos.cli.entry import EXIT_FAILED, BadInputError, FailedError, refusing, writing
 from multipaxos.cli.output import table
 from multipaxos.cli.parameters import read_user_text
+from multipaxos.configuration.advice import quoted
 from multipaxos.instruments.cli.options import check_replaceable
 from multipaxos.instruments.cli.page import INDENT, WIDTH_MAX, Page, labelled
 from multipaxos.instruments.practice.assessment import Assessment, Outcome
@@ -174,7 +175,7 @@ def tell_assessment(
     if assessment.hint:
         page.label("hint", printable(assessment.hint), AMBER)
     if script is not None:
-        page.label("step by step", f"multipaxos lab --script {script}")
+        page.label("step by step", f"multipaxos lab --script {quoted(script)}")
 
 
 def _tell_code(page: Page, code: str) -> None:

@@ -24,6 +24,7 @@ from rich.text import Text
 
 from multipaxos.cli.entry import FailedError
 from multipaxos.configuration.config import Address, Config, ServerConfig, tables_of
+from multipaxos.system.platforms import HANG_UP, IS_WINDOWS
 
 PROGRAM = (sys.executable, "-m", "multipaxos")
 STOP_SECONDS_MAX = 5.0
@@ -36,8 +37,7 @@ KEPT_CHARACTERS_MAX = 2**20
 """The newest lines that a server printed are kept, up to this length."""
 LINE_CHARACTERS_MAX = 2**16
 T = TypeVar("T")
-_HANG_UP = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()  # Windows lacks it.
-_ENDS = (signal.SIGINT, signal.SIGTERM, *_HANG_UP)
+_ENDS = (signal.SIGINT, signal.SIGTERM, *HANG_UP)
 
 
 class ServerProcess:
@@ -135,9 +135,18 @@ class ServerProcess:
         self._process.wait()
         self._reader.join()
 
+    def ask_to_end(self) -> None:
+        """Ask the child to end cleanly, and do not wait for that."""
+        if IS_WINDOWS and self._process.stdin:  # There, a signal would kill it.
+            with suppress(OSError):
+                self._process.stdin.close()
+        else:
+            self._process.terminate()
+            self._process.send_signal(signal.SIGCONT)  # A stopped child would not notice.
+
     def terminate(self, seconds_max: float = CLEAN_END_SECONDS_MAX) -> int:
         """Ask the child to end, kill it after *seconds_max*, and return its exit code."""
-        self._process.terminate()
+        self.ask_to_end()
         try:
             self._process.wait(seconds_max)
         except subprocess.TimeoutExpired:
@@ -220,7 +229,7 @@ def interrupt_at_end() -> None:
 
     However this program ends, it must leave neither servers nor files behind.
     """
-    take_ends(_interrupt, (signal.SIGTERM, *_HANG_UP))
+    take_ends(_interrupt, (signal.SIGTERM, *HANG_UP))
     _interrupt_until_it_is_noticed()
 
 
@@ -280,10 +289,7 @@ def end_all(processes: Iterable[ServerProcess]) -> None:
     """End the running *processes*: ask all of them first, then wait."""
     running = [process for process in processes if process.exit_code is None]
     for process in running:
-        with suppress(ProcessLookupError):
-            os.kill(process.pid, signal.SIGTERM)
-            # A stopped process would not receive the signal.
-            process.go_on()
+        process.ask_to_end()
     for process in running:
         process.terminate(STOP_SECONDS_MAX)
 
@@ -339,7 +345,8 @@ def write_config(
     """Write the servers and key file of *config*, and *settings*, to *path* as TOML."""
     lines = [f'cluster = "{config.cluster}"']
     if config.cluster_key_file is not None:
-        lines.append(f"cluster_key_file = {json.dumps(str(config.cluster_key_file))}")
+        key_file = json.dumps(str(config.cluster_key_file), ensure_ascii=False)
+        lines.append(f"cluster_key_file = {key_file}")
     lines += tables_of(config.servers.values()).splitlines()
     if settings:
         lines += ["", "[settings]", *(f"{name} = {value}" for name, value in settings.items())]
@@ -353,6 +360,8 @@ def has_colour(console: Console) -> bool:
 
 def _environment(*, colour: bool, width: int | None) -> dict[str, str]:
     environment = {name: value for name, value in os.environ.items() if name != "FORCE_COLOR"}
+    if IS_WINDOWS:
+        environment["PYTHONIOENCODING"] = "utf-8"
     if colour:
         environment["FORCE_COLOR"] = "1"
     if width is not None:

@@ -35,7 +35,7 @@ RULES: Mapping[str, str] = MappingProxyType(
     {
         AGREEMENT: "one value is chosen for each link",
         ONE_VALUE_PER_NUMBER: "one value travels under each proposal number",
-        PROMISE_KEPT: "a promise never goes down, also across restarts",
+        PROMISE_KEPT: "no acceptor lowers its promise or votes below it, also across restarts",
         VALUE_IS_SAFE: "the value of an accept request is safe at its number",
         ACCEPTED_WITHIN_PROMISE: "the accepted number is at most the promised one",
         QUORUMS_INTERSECT: "every quorum that promises meets every quorum that accepts",

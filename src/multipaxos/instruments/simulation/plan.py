@@ -49,7 +49,7 @@ from multipaxos.machines import MACHINES, UnknownMachineError, find_machine
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.register import Register
 from multipaxos.machines.state_machine import StateMachine
-from multipaxos.system.platforms import why_lua_fails, why_no_servers
+from multipaxos.system.platforms import IS_WINDOWS, why_lua_fails
 from multipaxos.trace import printable
 
 Numbered = TypeVar("Numbered", Fault, OperatorStep, Request)
@@ -86,7 +86,7 @@ class PlanError(MultipaxosError, ValueError):
 @cache
 def why_no_redis_clients() -> str | None:
     """Return why this computer cannot run the real server code in a simulation; None if it can."""
-    return why_no_servers() or why_lua_fails()
+    return "they need Linux or macOS" if IS_WINDOWS else why_lua_fails()
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -8,11 +8,11 @@ had been down since link 0. It deletes the ticket before it saves anything, so i
 that life twice (VotesNotForgotten).
 """
 
-import fcntl
 import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 from multipaxos.chain.effects import Save
 from multipaxos.chain.ledger import charter_of
@@ -23,10 +23,13 @@ from multipaxos.runtime.operations.restore import COPYING, REPLACING
 from multipaxos.runtime.options import ServerOptions
 from multipaxos.runtime.ports import Storage, StorageError
 from multipaxos.runtime.storage.base import SUFFIXES
+from multipaxos.system.files import patiently, sync_directory
+from multipaxos.system.native import native
 
 TICKET = ".first"
 BACKUPS = frozenset({REPLACING, COPYING})
-PROBE_SECONDS = 1.0
+PROBE_SECONDS = 5.0
+"""Windows tries a closed port for two seconds before it reports the refusal."""
 
 
 def save_first_state(
@@ -36,25 +39,28 @@ def save_first_state(
     ticket = options.directory / f"{options.uid}{TICKET}"
     if not (options.shares_directory or os.path.lexists(ticket)):
         return
-    blank, directory = make_blank(), os.open(options.directory, os.O_RDONLY)
     try:
-        fcntl.flock(directory, fcntl.LOCK_EX)
-        suffixes = {path.suffix for path in options.directory.iterdir()}
-        is_empty, has_backup = suffixes.isdisjoint(SUFFIXES.values()), bool(suffixes & BACKUPS)
-        if is_empty and options.shares_directory and not (has_backup or _is_any_running(options)):
-            _write_tickets(options, blank)
-        elif is_empty or has_backup:
-            ticket.unlink(missing_ok=True)  # It is left over from an earlier cluster.
-        with suppress(FileNotFoundError, MalformedDatagramError):
-            founding = decode_link(ticket.read_bytes())
-            if isinstance(founding, Founding) and founding.machine_kind == blank.machine.kind:
-                ticket.unlink()
-                os.fsync(directory)
-                storage.save(Save(state=_state_after(founding, blank)))
+        with native.locked_directory(options.directory):
+            _use_ticket(ticket, options, make_blank(), storage)
     except OSError as error:
         raise StorageError(f"cannot found a cluster in {options.directory}: {error}") from error
-    finally:
-        os.close(directory)
+
+
+def _use_ticket(
+    ticket: Path, options: ServerOptions, blank: BaseReplicatedValue, storage: Storage
+) -> None:
+    suffixes = {path.suffix for path in options.directory.iterdir()}
+    is_empty, has_backup = suffixes.isdisjoint(SUFFIXES.values()), bool(suffixes & BACKUPS)
+    if is_empty and options.shares_directory and not (has_backup or _is_any_running(options)):
+        _write_tickets(options, blank)
+    elif is_empty or has_backup:
+        ticket.unlink(missing_ok=True)  # It is left over from an earlier cluster.
+    with suppress(FileNotFoundError, MalformedDatagramError):
+        founding = decode_link(patiently(ticket.read_bytes))
+        if isinstance(founding, Founding) and founding.machine_kind == blank.machine.kind:
+            patiently(ticket.unlink)
+            sync_directory(options.directory)
+            storage.save(Save(state=_state_after(founding, blank)))
 
 
 def _is_any_running(options: ServerOptions) -> bool:

@@ -22,6 +22,9 @@ from typing import IO, TextIO, cast
 
 from typing_extensions import Buffer, override
 
+from multipaxos.system.native import native
+from multipaxos.system.platforms import IS_WINDOWS
+
 WAITING_BYTES_MAX = 2**20
 """The buffer size; when it overflows, the oldest lines are dropped."""
 BLOCK_BYTES = 2**16
@@ -55,7 +58,7 @@ def make_output_nonblocking(line_of: Callable[[str], str] = "... {}\n".format) -
         return  # The streams have been replaced; leave them to their owner.
     errors = LogOutput(err, line_of=line_of)
     # If both streams have the same destination, they share one buffer, which keeps their order.
-    is_one = os.path.sameopenfile(out, err)
+    is_one = not IS_WINDOWS and os.path.sameopenfile(out, err)  # There, all pipes look alike.
     prints = errors if is_one else LogOutput(out, on_error=_report_lost_output, line_of=line_of)
     for stream in old:
         stream.flush()
@@ -185,7 +188,7 @@ class LogOutput(io.RawIOBase):
         If the write fails while the process is exiting, give up and return the length of *block*.
         """
         try:
-            written = os.write(self._descriptor, block)
+            written = native.file_calls.write(self._descriptor, block)
         except BlockingIOError:
             # Another process that shares the open file has made the file non-blocking. Wait for it
             # to become writable; the caller then tries again.

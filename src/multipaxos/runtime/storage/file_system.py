@@ -15,18 +15,18 @@ from typing import BinaryIO, NamedTuple, Protocol
 
 from typing_extensions import override
 
+from multipaxos.configuration.advice import quoted
 from multipaxos.runtime.ports import StorageError
 from multipaxos.system import files
 from multipaxos.system.forking import let_go, tell_after_fork
+from multipaxos.system.native import native
+from multipaxos.system.platforms import IS_WINDOWS
 
 BLOCK_BYTES = 2**20
 WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 _identity_of: Callable[[os.stat_result], tuple[int, int]] = attrgetter("st_dev", "st_ino")
-# Tolerate a missing fcntl, so that the simulator can import this module on Windows. Real servers,
-# which need fcntl, do not run there.
-with suppress(ImportError):
-    import fcntl
+file_calls = native.file_calls
 
 
 class Stamp(NamedTuple):
@@ -135,9 +135,9 @@ class RealFileSystem:
 
     def lock(self, path: Path) -> OpenFile:
         """Open and lock *path*. The lock lasts until the file is closed or the process exits."""
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        descriptor = native.open_private(path)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            native.lock_file(descriptor)
         except OSError:
             os.close(descriptor)
             raise
@@ -172,26 +172,26 @@ class RealFileSystem:
 
     def read(self, path: Path) -> bytes:
         """Return the contents of *path*."""
-        return path.read_bytes()
+        return files.patiently(path.read_bytes)
 
     def open_to_read(self, path: Path) -> BinaryIO:
         """Open *path* for reading."""
-        return path.open("rb")
+        return files.patiently(lambda: path.open("rb"))
 
     def remove(self, path: Path) -> None:
         """Remove the file or empty directory at *path*."""
         if path.is_dir() and not path.is_symlink():
             path.rmdir()
         else:
-            path.unlink(missing_ok=True)
+            files.patiently(lambda: path.unlink(missing_ok=True))
 
     def create(self, path: Path) -> OpenFile:
         """Make a file that only its owner may read."""
-        return _RealFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
+        return _RealFile(native.open_private(path, is_new=True))
 
     def rename(self, old: Path, new: Path) -> None:
         """Atomically replace *new* with *old*."""
-        old.replace(new)
+        files.patiently(lambda: old.replace(new))
 
     def sync(self, path: Path) -> None:
         """Open and sync the file at *path*. This also flushes what other processes wrote to it."""
@@ -205,7 +205,7 @@ class RealFileSystem:
         the next sync succeeds, but they never reach the disk. Only writing them again fixes that.
         If the power fails meanwhile, each byte has either its old or its current value.
         """
-        with path.open("r+b") as file:
+        with files.patiently(lambda: path.open("r+b")) as file:
             while block := file.read(BLOCK_BYTES):
                 file.seek(-len(block), os.SEEK_CUR)
                 file.write(block)
@@ -237,13 +237,13 @@ class _RealFile:
         return os.fstat(self._descriptor).st_nlink == 0
 
     def read(self, offset: int, size: int) -> bytes:
-        return os.pread(self._descriptor, size, offset)
+        return file_calls.pread(self._descriptor, size, offset)
 
     def clear(self) -> None:
         os.ftruncate(self._descriptor, 0)
 
     def write(self, offset: int, data: bytes) -> None:
-        written = os.pwrite(self._descriptor, data, offset)
+        written = file_calls.pwrite(self._descriptor, data, offset)
         if written < len(data):
             # This usually means that the disk is full. Writing the rest raises the real error.
             self.write(offset + written, data[written:])
@@ -252,7 +252,7 @@ class _RealFile:
         if files.FULL_SYNC is None:
             # fdatasync is faster than fsync, because it does not wait for the modification time to
             # reach the disk.
-            os.fdatasync(self._descriptor)
+            file_calls.fdatasync(self._descriptor)
         else:
             files.sync_file(self._descriptor)
 
@@ -280,7 +280,7 @@ class _RealLockFile(_RealFile):
             # Unlock explicitly. A forked child that has not run yet still has a copy of the
             # descriptor, which would keep the lock.
             with suppress(OSError):
-                fcntl.flock(self._descriptor, fcntl.LOCK_UN)
+                native.unlock_file(self._descriptor)
         super().close()
 
 
@@ -293,12 +293,13 @@ def _refuse_broken_link(path: Path) -> None:
 
 def _check_owner(directory: Path) -> None:
     status = directory.stat()
-    if _is_given_to_group(status):
+    if IS_WINDOWS or _is_given_to_group(status):  # Windows has no such owners and modes.
         return
     if status.st_mode & WRITABLE_BY_OTHERS:
         raise StorageError(
             f"other users can write to {directory}, and so change what a server promised: run "
-            f"chmod go-w {directory}"
+            f"chmod go-w {quoted(directory)}. If that has no effect, as on a Windows drive, name "
+            "a directory on another disk with --state-dir, or for join with MULTIPAXOS_STATE_DIR"
         )
     if status.st_uid not in {os.geteuid(), 0}:
         raise StorageError(

@@ -32,6 +32,7 @@ from multipaxos.runtime.storage.log_format import SAVE, checkpoint_records, read
 from multipaxos.runtime.storage.place import Place
 from multipaxos.runtime.storage.records import Record, RecordWriter, read_records
 from multipaxos.runtime.storage.sqlite_storage import SqliteStorage
+from multipaxos.system.platforms import IS_WINDOWS
 
 HISTORY_BYTES_MAX = 4 * 2**20
 """
@@ -284,6 +285,8 @@ class LogStorage(FileStorage):
             new.writer.file.sync()
             new.synced_size = new.writer.size
         if is_complete:
+            if IS_WINDOWS and self._writer:  # It replaces no file that is open.
+                self._writer.file.close()
             self._switch_to_new()
             self._next = None
             self._close_file()

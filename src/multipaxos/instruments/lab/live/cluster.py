@@ -11,6 +11,7 @@ from multipaxos.instruments.diagram.reading import with_choices
 from multipaxos.instruments.lab.live.stream import Stream
 from multipaxos.instruments.lab.run import Run, run_of_trace
 from multipaxos.runtime.peers.faults import NetworkFaults, faults_of
+from multipaxos.system.platforms import IS_WINDOWS
 from multipaxos.trace import TraceEvent
 from multipaxos.trace.file import plain_event
 from multipaxos.trace.words.events import sentence
@@ -144,6 +145,8 @@ class LiveCluster:
         states, done, traced = ACTIONS[action]
         if state not in states:
             raise RequestError(f"{server} is {state}: there is nothing to {action}")
+        if action == "pause" and IS_WINDOWS:
+            raise RequestError(f"Windows cannot pause {server}: cut it off instead")
         if action == "resume":
             # A paused server reads nothing, so it gets the faults when it resumes.
             self._tell(server)

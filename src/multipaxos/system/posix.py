@@ -1,0 +1,150 @@
+"""Files, locks and background processes on Linux and macOS. ``windows`` has the same names."""
+
+import errno
+import fcntl
+import os
+import resource
+import signal
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+
+# If gevent patches these two later, its versions work only in the main thread.
+from os import posix_spawn, waitpid
+from pathlib import Path
+from typing import TypeVar
+
+T = TypeVar("T")
+
+# -------------------------------------------------------------------------------------------- files
+
+file_calls = os
+"""Has ``pread``, ``pwrite``, ``write`` and ``fdatasync``."""
+
+
+def open_private(path: Path, *, is_new: bool = False) -> int:
+    """Open *path* to read and write; create it if it is missing, or must be because it *is_new*."""
+    return os.open(path, os.O_RDWR | os.O_CREAT | (os.O_EXCL if is_new else 0), 0o600)
+
+
+def allow_open_files(wanted: int) -> int:
+    """Raise the limit on open files towards *wanted*, and return how many of them it allows."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if soft == resource.RLIM_INFINITY or soft >= wanted:
+        return wanted
+    granted = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    try:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (granted, hard))
+    except (OSError, ValueError):
+        return soft  # Some systems have a further limit that getrlimit does not report.
+    return granted
+
+
+# -------------------------------------------------------------------------------------------- locks
+
+
+def lock_file(descriptor: int) -> None:
+    """Lock the open file against all other descriptors, or raise BlockingIOError."""
+    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def unlock_file(descriptor: int) -> None:
+    """Undo :func:`lock_file`."""
+    fcntl.flock(descriptor, fcntl.LOCK_UN)
+
+
+@contextmanager
+def locked_directory(directory: Path) -> Iterator[None]:
+    """Wait until no other process has locked *directory*, and lock it."""
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def lock_bytes(descriptor: int, start: int, count: int = 1, *, is_shared: bool = False) -> bool:
+    """Lock *count* bytes unless another process is in the way; return whether they are locked."""
+    kind = fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX
+    try:
+        fcntl.lockf(descriptor, kind | fcntl.LOCK_NB, count, start)
+    except OSError as error:
+        if error.errno in (errno.EACCES, errno.EAGAIN):
+            return False
+        raise
+    return True
+
+
+def unlock_bytes(descriptor: int, start: int, count: int = 1) -> None:
+    """Unlock these bytes, if this process has locked them."""
+    fcntl.lockf(descriptor, fcntl.LOCK_UN, count, start)
+
+
+def is_first_byte_locked(descriptor: int) -> bool:
+    """Tell whether another process has locked byte 0."""
+    try:
+        os.lockf(descriptor, os.F_TEST, 1)  # It tests the file's position, which stays 0.
+    except (BlockingIOError, PermissionError):
+        return True
+    return False
+
+
+# ----------------------------------------------------------------------------- background processes
+
+
+def spawn(words: Sequence[str], variables: Mapping[str, str], log: Path) -> int:
+    """Start a process that appends its output to *log*, and return its id. Raises OSError."""
+    streams = [
+        (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+        (os.POSIX_SPAWN_OPEN, 1, str(log), os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600),
+        (os.POSIX_SPAWN_DUP2, 1, 2),
+    ]
+    # Popen would wait for a pipe to close, which a worker that is forked meanwhile keeps open.
+    return posix_spawn(words[0], [*words], variables, file_actions=streams, setsigmask=())
+
+
+def has_ended(child: int) -> bool:
+    """Tell whether the process *child* has ended. If so, it is reaped."""
+    try:
+        return waitpid(child, os.WNOHANG)[0] != 0
+    except ChildProcessError:
+        return True  # The program has reaped it, as gunicorn's master does.
+
+
+def as_orphan(claim: Callable[[], T]) -> T | None:
+    """
+    Fork, and return the result of *claim* in the child. The parent gets None, and then exits.
+
+    A program that waits for all its children would otherwise wait for the server, and the server
+    for the program.
+    """
+    if os.getppid() == 1:
+        return claim()  # A program that is process 1 would adopt an orphan, and never reap it.
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb") as from_child, os.fdopen(writing, "wb") as to_parent:
+        if os.fork():
+            to_parent.close()
+            if not from_child.read():
+                with suppress(ChildProcessError):  # The program may have passed on SIG_IGN.
+                    os.wait()  # The child has lost, and a container may have no init to reap it.
+            return None
+        if claimed := claim():
+            os.setsid()
+            to_parent.write(b"won")
+        return claimed
+
+
+def leave_the_program() -> None:
+    """Leave the program's terminal, and close the sockets and pipes that it has passed on."""
+    with suppress(PermissionError):  # It already leads a session.
+        os.setsid()
+    for name in os.listdir("/proc/self/fd" if sys.platform == "linux" else "/dev/fd"):  # noqa: PTH208
+        if int(name) > sys.stderr.fileno():
+            with suppress(OSError):
+                os.close(int(name))
+
+
+def terminate_self() -> None:
+    """Let the main thread handle SIGTERM."""
+    os.kill(os.getpid(), signal.SIGTERM)

@@ -1,0 +1,196 @@
+"""The names of ``posix``, which says what each does, for Windows."""
+# ruff: noqa: E402 - mypy skips this file on other systems only if the assertion comes first
+
+import sys
+
+assert sys.platform == "win32"
+
+import ctypes
+import errno
+import msvcrt
+import os
+import signal
+import struct
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from ctypes.wintypes import DWORD, HANDLE
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TypeVar
+
+from multipaxos.system.files import patiently
+
+T = TypeVar("T")
+
+_kernel = ctypes.WinDLL("kernel32", use_last_error=True)
+_kernel.CreateFileW.restype = HANDLE
+_between_threads = threading.RLock()
+
+# -------------------------------------------------------------------------------------------- files
+
+READ_AND_WRITE = 0xC000_0000
+APPEND = 0x0010_0084
+"""FILE_APPEND_DATA, FILE_READ_ATTRIBUTES and SYNCHRONIZE. A child would not inherit O_APPEND."""
+SHARE_ALL = 7
+"""Unlike a file from ``os.open``, such a file can be renamed or deleted while it is open."""
+CREATE_NEW, OPEN_ALWAYS = 1, 4
+SELECTED_SOCKETS = 512
+"""Python's ``select`` takes no more sockets."""
+
+
+def _open(path: Path, access: int, creation: int) -> int:
+    handle = _kernel.CreateFileW(str(path), DWORD(access), SHARE_ALL, None, creation, 0, None)
+    if handle == HANDLE(-1).value:
+        code = ctypes.get_last_error()
+        raise OSError(0, ctypes.FormatError(code), str(path), code)
+    return msvcrt.open_osfhandle(handle, os.O_NOINHERIT)
+
+
+def _pread(descriptor: int, size: int, offset: int) -> bytes:
+    with _between_threads:
+        os.lseek(descriptor, offset, os.SEEK_SET)
+        return os.read(descriptor, size)
+
+
+def _pwrite(descriptor: int, content: bytes, offset: int) -> int:
+    with _between_threads:
+        os.lseek(descriptor, offset, os.SEEK_SET)
+        return os.write(descriptor, content)
+
+
+def _write(descriptor: int, content: bytes) -> int:
+    # Unlike os.write, this converts UTF-8 for a console.
+    with open(descriptor, "wb", buffering=0, closefd=False) as file:
+        return file.write(content)
+
+
+file_calls = SimpleNamespace(write=_write, pread=_pread, pwrite=_pwrite, fdatasync=os.fsync)
+
+
+def open_private(path: Path, *, is_new: bool = False) -> int:
+    """Open *path*. The permissions of its folder apply."""
+    return patiently(_open, path, READ_AND_WRITE, CREATE_NEW if is_new else OPEN_ALWAYS)
+
+
+def allow_open_files(wanted: int) -> int:
+    """Return how many of the *wanted* sockets the reactor can serve."""
+    return min(wanted, SELECTED_SOCKETS)
+
+
+# -------------------------------------------------------------------------------------------- locks
+
+FAIL_IMMEDIATELY, EXCLUSIVE = 1, 2
+ERROR_LOCK_VIOLATION = 33
+BEYOND_CONTENT = 2**32
+"""A lock also keeps others from reading its bytes, so all locks lie this much further on."""
+POLL_SECONDS = 0.02
+
+_held: set[tuple[int, int, int]] = set()
+"""The locks of this process. Windows would refuse to take them again, or would count them."""
+
+
+def _range(start: int, count: int) -> tuple[object, ...]:
+    """Return the last four arguments of LockFileEx and UnlockFileEx."""
+    fields = struct.pack("PPQP", 0, 0, BEYOND_CONTENT + start, 0)  # An OVERLAPPED.
+    return 0, DWORD(count % 2**32), DWORD(count >> 32), ctypes.create_string_buffer(fields)
+
+
+def lock_bytes(descriptor: int, start: int, count: int = 1, *, is_shared: bool = False) -> bool:
+    """Try to lock *count* bytes."""
+    handle, lock = HANDLE(msvcrt.get_osfhandle(descriptor)), (descriptor, start, count)
+    flags = FAIL_IMMEDIATELY if is_shared else FAIL_IMMEDIATELY | EXCLUSIVE
+    with _between_threads:
+        if lock in _held or _kernel.LockFileEx(handle, flags, *_range(start, count)):
+            _held.add(lock)
+        elif (code := ctypes.get_last_error()) != ERROR_LOCK_VIOLATION:
+            raise ctypes.WinError(code)
+        return lock in _held
+
+
+def unlock_bytes(descriptor: int, start: int, count: int = 1) -> None:
+    """Undo :func:`lock_bytes` for exactly these bytes. Call this before the file is closed."""
+    with _between_threads:
+        if (descriptor, start, count) in _held:
+            _held.remove((descriptor, start, count))
+            _kernel.UnlockFileEx(HANDLE(msvcrt.get_osfhandle(descriptor)), *_range(start, count))
+
+
+def is_first_byte_locked(descriptor: int) -> bool:
+    """Find that out by sharing the byte for a moment. So whoever wants it must try repeatedly."""
+    with _between_threads:
+        if (descriptor, 0, 1) in _held:
+            return False
+        is_free = lock_bytes(descriptor, 0, is_shared=True)
+        unlock_bytes(descriptor, 0)
+        return not is_free
+
+
+def lock_file(descriptor: int) -> None:
+    """Lock the first byte, which stands for the file."""
+    if not lock_bytes(descriptor, 0):
+        raise BlockingIOError(errno.EAGAIN, "another process has locked it")
+
+
+def unlock_file(descriptor: int) -> None:
+    """Undo :func:`lock_file`."""
+    unlock_bytes(descriptor, 0)
+
+
+@contextmanager
+def locked_directory(directory: Path) -> Iterator[None]:
+    """Lock a file in *directory*, because a directory has no locks."""
+    descriptor = open_private(directory / ".lock")
+    try:
+        while not lock_bytes(descriptor, 0):
+            time.sleep(POLL_SECONDS)
+        yield
+    finally:
+        unlock_file(descriptor)
+        os.close(descriptor)
+
+
+# ----------------------------------------------------------------------------- background processes
+
+_children: dict[int, subprocess.Popen[bytes]] = {}
+
+
+def spawn(words: Sequence[str], variables: Mapping[str, str], log: Path) -> int:
+    """Start a process with a hidden console of its own, which the program's Ctrl+C misses."""
+    output = patiently(_open, log, APPEND, OPEN_ALWAYS)
+    try:
+        child = subprocess.Popen(  # noqa: S603 - our own server or proxy
+            words,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            env=variables,
+            creationflags=subprocess.CREATE_NO_WINDOW | subprocess.CREATE_NEW_PROCESS_GROUP,
+        )
+    finally:
+        os.close(output)
+    _children[child.pid] = child
+    return child.pid
+
+
+def has_ended(child: int) -> bool:
+    """Tell whether the process *child* has ended."""
+    if (process := _children.get(child)) and process.poll() is not None:
+        _children.pop(child, None)
+    return child not in _children
+
+
+def as_orphan(claim: Callable[[], T]) -> T | None:
+    """Return the result of *claim*. No program can wait for a child that it does not know."""
+    return claim()
+
+
+def leave_the_program() -> None:
+    """Do nothing, because :func:`spawn` has passed on nothing."""
+
+
+def terminate_self() -> None:
+    """Let the main thread handle SIGTERM. ``os.kill`` would end the process at once."""
+    signal.raise_signal(signal.SIGTERM)

@@ -1,0 +1,207 @@
+"""The Windows build of Python runs what learners and developers need, under Wine."""
+
+import json
+import os
+import platform
+import shutil
+import subprocess
+from contextlib import ExitStack
+from threading import Thread
+
+import pytest
+from tests.docs.documents import ROOT, blocks_in
+from tests.live.joined import Machine
+
+from multipaxos.instruments.cli.processes import wait_until
+
+CAN_RUN = platform.machine() == "x86_64" and all(map(shutil.which, ("wine", "micromamba", "ld")))
+pytestmark = [
+    pytest.mark.live,
+    pytest.mark.skipif(not CAN_RUN, reason="it needs x86-64, wine, micromamba and ld"),
+]
+
+WINE = ROOT / "tools/wine.sh"
+PATIENCE_SECONDS = 500
+REFUSED = ("valkey", "bench", "lock", "restore")
+EXIT_CODES = {
+    "--version": 0,
+    "--help": 0,
+    "simulate --seed 1 --seconds 2 --trace run.jsonl": 0,
+    "simulate --seed 1 --seconds 1 --storage log": 0,
+    "simulate --runs 2 --jobs 2 --seconds 1": 0,
+    "diagram run.jsonl": 0,
+    "conform run.jsonl": 0,
+    "explore --bug forgetful-acceptor": 1,
+    "lab --save run.html run.jsonl": 0,
+    "practice start quorum": 0,
+    "practice check quorum": 1,
+    "example my-paxos": 0,
+    "keygen key": 0,
+    "keygen key --next --force": 0,
+}
+RUN_COMMANDS = """
+import json, sys
+from click.testing import CliRunner
+from multipaxos import *
+from multipaxos.cli import main
+lines = [f"{name} --help" for name in main.list_commands(None)] + sys.argv[1:]
+runs = {line: CliRunner().invoke(main, line, catch_exceptions=False) for line in lines}
+print(json.dumps({line: [run.exit_code, run.output] for line, run in runs.items()}))
+"""
+
+
+class Program:
+    """A Windows Python with these arguments."""
+
+    def __init__(self, folder, words, variables):
+        self.process = subprocess.Popen(
+            [WINE, "python", "-u", *words],
+            cwd=folder,
+            env=os.environ | variables,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            encoding="cp1252",
+            errors="replace",
+        )
+        self.printed, self._reader = "", Thread(target=self._read, daemon=True)
+        self._reader.start()
+
+    def _read(self):
+        with self.process.stdout as lines:
+            for line in lines:
+                self.printed += line
+
+    def wait_for(self, text):
+        """Wait until it has printed *text*."""
+        wait_until(
+            lambda: text in self.printed or not self._reader.is_alive(), seconds=PATIENCE_SECONDS
+        )
+        assert text in self.printed
+
+    def finish(self):
+        """Wait until it has succeeded, and return what it has printed."""
+        self._reader.join(PATIENCE_SECONDS)
+        assert self.process.wait(PATIENCE_SECONDS) == 0, self.printed
+        return self.printed
+
+    def kill(self):
+        """End it."""
+        self.process.kill()
+        self.process.wait()
+        self.process.stdin.close()
+
+
+class Windows(Machine):
+    """Runs Windows programs in a folder."""
+
+    def start(self, *words, **variables):
+        """Start Python with these arguments."""
+        self._stack.callback((program := Program(self.folder, words, variables)).kill)
+        return program
+
+    def _end_servers(self):
+        """Leave them to Wine, because their files hold Windows' process ids."""
+
+
+@pytest.fixture(scope="module")
+def wine():
+    """Install the checkout, and end all of Wine's processes afterwards."""
+    subprocess.run([WINE, "install"], check=True)
+    yield
+    subprocess.run([WINE, "stop"], check=True)
+
+
+@pytest.fixture
+def windows(wine, tmp_path):  # noqa: ARG001
+    """Yield a machine whose folder has a space, and a letter that its code page lacks."""
+    (folder := tmp_path / "Zoë's Ω files").mkdir()
+    with ExitStack() as stack:
+        yield Windows(folder, stack)
+
+
+def test_commands_work_or_say_which_systems_they_need(windows):
+    """Every command has a help text or a refusal, and the learners' commands do their work."""
+    runs = json.loads(windows.start("-c", RUN_COMMANDS, *EXIT_CODES).finish().splitlines()[-1])
+
+    for line, (code, output) in runs.items():
+        if line.split()[0] in REFUSED:
+            assert (code, "needs Linux or macOS" in output) == (2, True), output
+        else:
+            assert code == EXIT_CODES.get(line, 0), (line, output)
+    assert 'Python für Ω\\python.exe" server.py A' in runs["example my-paxos"][1]
+
+
+def test_an_endless_solution_is_stopped(windows):
+    """Windows has neither resource limits nor a timer for processor time."""
+    (windows.folder / "quorum.py").write_text("while True: pass\n")
+    check = "from multipaxos.instruments.practice.confined import main; main()"
+
+    windows.start("-c", check, "quorum").finish()
+
+    assert "does not terminate" in (windows.folder / "verdict.json").read_text()
+
+
+def test_the_example_agrees(windows):
+    """Its files may have Windows' line endings."""
+    for path in (ROOT / "example").glob("*.py"):
+        (windows.folder / path.name).write_bytes(path.read_bytes().replace(b"\n", b"\r\n"))
+    port = str(windows.port())
+    servers = [windows.start("server.py", uid, PAXOS_PORT=port) for uid in "AB"]
+    for server in servers:
+        server.wait_for("starting as a new server")
+
+    windows.start("client.py", "A", "hello", PAXOS_PORT=port)
+
+    for server in servers:
+        server.wait_for("link 1 = 'hello'")
+
+
+def test_the_demo_runs_to_its_end(windows):
+    """It checks each of its steps, which use servers and a proxy."""
+    assert "proxy" in windows.start("-m", "multipaxos", "demo").finish()
+
+
+def test_the_readme_s_program_runs_with_a_redis(windows):
+    """Its server is restarted after a kill, although a virus scanner has the state file open."""
+    (program,) = (each.text for each in blocks_in("README.md") if each.kind == "python join")
+    program = program.replace('"localhost"', f'"localhost:{windows.port()}", timeout_seconds=300')
+    program += """
+import glob, os, redis, time
+from multipaxos import redis_url
+
+client = redis.Redis.from_url(redis_url(store), socket_timeout=None)
+client.set("bytes", b"\\r\\n\\x1a\\n")
+(state,) = glob.glob(".multipaxos/*.state")
+with open(state.replace(".state", ".lock")) as lock, open(state, "rb"):
+    os.kill(int(lock.read().split()[0]), 9)
+    while not os.path.exists(state + ".new"):
+        time.sleep(0.05)
+    time.sleep(0.5)
+print(seats["7F"], client.get("bytes"))
+"""
+    printed = windows.start("-c", program).finish()
+
+    assert "Ada Ada" in printed
+    assert r"Ada b'\r\n\x1a\n'" in printed
+    assert "stops" not in printed
+
+
+def test_the_pytest_plugin_works(windows):
+    """The writes are enough to replace the open state file with a checkpoint."""
+    tests = """
+import os
+from multipaxos import join
+from multipaxos.recipes import Schedule
+
+def test_both_stores(multipaxos_store):
+    multipaxos_store.timeout_seconds = 300
+    assert multipaxos_store.increment("count") == 1
+    store = join(timeout_seconds=300)
+    for _ in range(40):
+        store.set("large", os.urandom(2**18).hex())
+    assert Schedule(store, key="job", cron="0 0 * * *", zone="Europe/Berlin").last_run() is None
+"""
+    (windows.folder / "test_it.py").write_text(tests)
+
+    assert "1 passed" in windows.start("-m", "pytest", "--multipaxos-isolate").finish()
