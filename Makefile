@@ -34,6 +34,7 @@ LIVE_0 := tests/live/test_redis.py tests/live/test_proxy.py
 LIVE_1 := $(wildcard tests/live/test_[a-h]*.py)
 # The programs that use join, and its storm.
 LIVE_3 := $(wildcard tests/live/test_join*.py)
+WINDOWS := tests/live/test_windows.py
 # Half a minute of tests: the algorithm and its strategies, following the paper clause by clause.
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
@@ -42,7 +43,7 @@ SKIPPED := build/skipped.txt
 together = mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED) && \
 	SKIPPED_TESTS=$(abspath $(SKIPPED)) $(MAKE) --no-print-directory --jobs=$(1) --output-sync=target $(2) && \
 	$(BIN)/python tools/tell-skipped.py $(SKIPPED)
-.PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage units units-1 units-2 others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 live-3 failover celery applications containers wheels portable browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
+.PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage units units-1 units-2 others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 live-3 failover celery applications containers wheels portable windows browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -84,6 +85,8 @@ test-slow: test-venv  ## run the rest: coverage, real servers, the lab, random r
 	@$(MAKE) --no-print-directory bytecode
 	@# The tests of real servers often wait, so they run beside a job for each core.
 	+@$(call together,4,live-2 live-1 live-3 coverage attacks browser slow others teaching-2 teaching-1 simulated)
+	@# Wine is too slow beside other jobs.
+	@$(MAKE) --no-print-directory windows
 
 check: test  ## run everything that CI runs: test, and then test-slow
 	@$(MAKE) --no-print-directory test-slow
@@ -158,10 +161,13 @@ live-1: test-venv
 	$(BIN)/pytest $(LIVE_1)
 
 live-2: test-venv
-	$(BIN)/pytest tests/live $(call ignoring,$(LIVE_0) $(LIVE_1) $(LIVE_3))
+	$(BIN)/pytest tests/live $(call ignoring,$(LIVE_0) $(LIVE_1) $(LIVE_3) $(WINDOWS))
 
 live-3: test-venv
 	$(BIN)/pytest $(LIVE_3)
+
+windows: test-venv  ## run the example, the demo and join with Python for Windows, if there is Wine
+	$(BIN)/pytest $(WINDOWS)
 
 browser: test-venv  ## test the lab in a real browser, if there is one
 	$(BIN)/pytest tests/browser

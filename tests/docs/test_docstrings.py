@@ -15,9 +15,10 @@ ELSEWHERE = (
     "multipaxos.embedding.",
     "multipaxos.patroni.",
     "multipaxos.recipes.",
+    "multipaxos.system.windows",
     "multipaxos.__main__",
 )
-"""Examples that need a cluster, what needs an extra, and what runs when it is imported."""
+"""Examples that need a cluster, what needs an extra or Windows, and what runs when it is imported."""
 
 
 def module_names() -> list[str]:

@@ -78,6 +78,17 @@ def test_a_client_that_does_not_read_is_probed_as_often(watched: tuple[Accepted,
     assert PROBES * milliseconds < 1000 * UNACKNOWLEDGED_SECONDS
 
 
+def test_a_connection_stays_if_an_emulator_tells_too_little(watched, monkeypatch):
+    """QEMU returns only the first four bytes of a socket's state."""
+    accepted, clock = watched
+    monkeypatch.setattr(Accepted, "getsockopt", lambda *_: bytes(4))
+
+    clock.advance(POLL_SECONDS)
+
+    with pytest.raises(BlockingIOError):
+        accepted.recv(1, socket.MSG_DONTWAIT)
+
+
 @pytest.mark.parametrize(
     "trouble, is_ended",
     [
