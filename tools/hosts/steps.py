@@ -298,7 +298,7 @@ def drill_behind_firewall(you: Operator) -> None:
     you.type(set_up, says="the cluster still serves there")
     you.type(install, code=1, says="its backup would stop the cluster")
     you.type(start[-1], *start)
-    you.type(replacing, code=2, says="was last seen serving at 10.0.0.1:7101")
+    you.type(replacing, code=2, says="was last seen serving at 10.0.0.")  # In any order.
     you.type(restore, install)
     spare.block([])
     you.type("sleep 5", f"{status} --check", f"{STATUS} --check", *WIPE)
