@@ -17,7 +17,7 @@ BLOCKS = [
     *blocks_in("docs/disasters.md"),
     *(each for each in blocks_in("docs/running.md") if "members" in each.text),
     *(each for each in blocks_in("docs/kubernetes.md") if "restore" in each.text),
-    *(each for each in blocks_in("docs/join.md") if re.search("restore|recover", each.text)),
+    *(each for each in blocks_in("docs/operate.md") if re.search("restore|recover", each.text)),
 ]
 
 

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.docs.documents import blocks_in
+from tests.docs.documents import all_blocks
 from tests.live.joined import SECRET, Machine, machine, post, until
 
 __all__ = ["machine"]
@@ -56,14 +56,14 @@ def alone(machine: Machine) -> str:
     return f"localhost:{machine.port()}"
 
 
-def test_the_readme_s_program_prints_what_its_comment_says(machine: Machine) -> None:
+@pytest.mark.parametrize("block", [it for it in all_blocks() if it.kind == "python join"])
+def test_a_guide_s_program_prints_what_its_last_comment_says(machine, block):
     """Only the port differs, and the patience that a busy machine needs."""
-    (program,) = (each.text for each in blocks_in("README.md") if each.kind == "python join")
-    program = program.replace('"localhost"', f'"{alone(machine)}", timeout_seconds=100')
+    program = block.text.replace('"localhost"', f'"{alone(machine)}", timeout_seconds=100')
 
     printed = machine.start("-c", program).finish()
 
-    assert printed.strip() == program.rpartition("# ")[2].strip()
+    assert printed.splitlines()[-1] == program.rpartition("# ")[2].strip()
 
 
 @pytest.mark.parametrize(

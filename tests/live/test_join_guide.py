@@ -1,4 +1,4 @@
-"""The applications and the procedures of docs/join.md and docs/django.md, as written there."""
+"""The applications and the procedures of the guides to ``join``, as they are written there."""
 
 import os
 import re
@@ -11,7 +11,7 @@ import pytest
 from tests.docs.commands import TypedCommand, steps_of
 from tests.docs.documents import blocks_in, files_at, read
 from tests.live.joined import SECRET, Machine, Program, machine, post, until
-from tools.containers.manual import commands
+from tools.containers.manual import OPERATE, commands
 
 from multipaxos.joining.entries import read_entry
 
@@ -74,6 +74,15 @@ class Site:
             else:
                 printed = self.start(step.command).finish()
             assert printed.splitlines() == step.output
+
+
+def test_the_tests_of_the_guide_to_testing_pass(machine):
+    """They need no variable."""
+    (step,) = steps_in("docs/testing.md")
+    for name, text in files_at(blocks_in("docs/testing.md")[-1]).items():
+        (machine.folder / name).write_text(text)
+
+    assert "2 passed" in machine.start("-m", *step.command.split()).finish()
 
 
 def check_reports_outlast_a_worker(site, web):
@@ -190,7 +199,7 @@ class Deployment:
 
     def follow(self, heading: str, only: str = "") -> None:
         """Type the commands that Compose runs in a voter below *heading*, with files for pipes."""
-        typed = "\n".join(commands(GUIDE, heading.lstrip("# "), "compose"))
+        typed = "\n".join(commands(OPERATE, heading, "compose"))
         for command, file in re.findall(r"app-0 (multipaxos [\w -]+)(?:[<>](\S+))?", typed):
             if re.search(only, command):
                 self.command(command.replace(" - ", f" {file} "))
@@ -229,20 +238,20 @@ def test_one_voter_grows_to_three_and_five_and_shrinks_to_one(machine: Machine) 
 
     deployment.deploy(5, voters=5)
     deployment.running["app-0"].wait_for(deployment.spelled("multipaxos members add app-4"))
-    deployment.follow("### Add voters")
+    deployment.follow("Add voters")
     deployment.wait_until_serving(5)
 
     deployment.deploy(5, voters=1)
     deployment.running["app-0"].wait_for(deployment.spelled("multipaxos members remove app-4"))
     deployment.wait_until_serving(5)
-    deployment.follow("### Remove voters")
+    deployment.follow("Remove voters")
     for name in ("app-2", "app-1"):
         deployment.command(f"multipaxos members remove {name}")
     for name in [*deployment.entries][1:]:
         deployment.running[name].wait_for("is neither on the list nor a member")
         assert machine.server(name) is None
     deployment.wait_until_serving(1)
-    deployment.follow("### Change the release")
+    deployment.follow("Change the release")
 
 
 def test_a_backup_is_restored_onto_empty_volumes(machine: Machine) -> None:
@@ -250,13 +259,13 @@ def test_a_backup_is_restored_onto_empty_volumes(machine: Machine) -> None:
     deployment = Deployment(machine, voters=3)
     deployment.deploy(4, voters=3)
     deployment.wait_until_serving(3)
-    deployment.follow("### Back up")
+    deployment.follow("Back up")
     deployment.command("multipaxos set kept no")
 
     deployment.lose("app-0", "app-1", "app-2")
     deployment.deploy(3, voters=3, stopped="1")
     deployment.running["app-0"].wait_for("error: this replica runs no server: MULTIPAXOS_STOPPED")
-    deployment.follow("### Restore a backup")
+    deployment.follow("Restore a backup")
     deployment.deploy(3, voters=3)
 
     deployment.wait_until_serving(3)
@@ -274,11 +283,11 @@ def test_three_voters_return_after_two_volumes_are_lost(machine: Machine) -> Non
         until(lambda: re.search("(?m)^server .* waiting cannot help", program.printed))  # noqa: B023
         until(lambda: re.search("(?m)^error: .* waiting cannot help", program.printed))  # noqa: B023
     assert "waiting cannot help" in deployment.command("multipaxos status")
-    deployment.follow("### When two of three volumes are lost", only="backup|recover")
+    deployment.follow("When two of three volumes are lost", only="backup|recover")
     for name in ("app-1", "app-2"):
         deployment.running[name].wait_for("a restart alone would not help")
         for path in machine.folder.glob(f"{name}/{deployment.uid(name)}.*"):
             path.unlink()
-    deployment.follow("### When two of three volumes are lost", only="members add")
+    deployment.follow("When two of three volumes are lost", only="members add")
 
     deployment.wait_until_serving(3)

@@ -36,7 +36,9 @@ from multipaxos.testing import ALONE
 
 pytestmark = pytest.mark.live
 
-SESSIONS = [block for block in blocks_in("docs/objects.md") if block.kind == "console hall"]
+SESSIONS = [
+    block for block in blocks_in("docs/reference/objects.md") if block.kind == "console hall"
+]
 
 TELLER = """
 import asyncio, os, random, sys, uuid

@@ -3,11 +3,11 @@
 import re
 
 import pytest
-from tests.docs.documents import ROOT, section
+from tests.docs.documents import ROOT, read
 from tools.containers.acts import FAULT, OUTAGE
 from tools.containers.checker import Call, check_kept, check_writes, measure
 from tools.containers.failure import PlayError
-from tools.containers.manual import GUIDE, commands
+from tools.containers.manual import OPERATE, commands
 
 from multipaxos.joining.entries import read_entry
 
@@ -80,17 +80,17 @@ def test_a_long_stall_is_only_reported() -> None:
 
 def test_the_play_follows_each_procedure_of_the_guide() -> None:
     """Each procedure has commands for both engines."""
-    headings = re.findall(r"(?m)^### (.+)", section(GUIDE, "## Operate it"))
+    headings = re.findall(r"(?m)^## (.+)", read(OPERATE))
     source = (ROOT / "tools/containers/procedures.py").read_text(encoding="utf-8")
 
     assert {*re.findall(r'follow\("(.+)"\)', source)} == {*headings}
     for heading in headings:
-        assert commands(GUIDE, heading, "compose")
-        assert commands(GUIDE, heading, "kubernetes")
+        assert commands(OPERATE, heading, "compose")
+        assert commands(OPERATE, heading, "kubernetes")
 
 
 def test_the_guide_names_the_pods_servers_correctly() -> None:
     """A server's name has a hash of its entry, so it changes with the name of the Service."""
-    named = re.findall(r"app-\d-\w{6}", section(GUIDE, "## Operate it"))
+    named = re.findall(r"app-\d-\w{6}", read(OPERATE))
 
     assert {*named} == {read_entry(f"app-{n}.hall-peers", "peers").uid for n in range(5)}

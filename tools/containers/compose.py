@@ -3,7 +3,7 @@
 import yaml
 from tools.containers.deployment import JoinedDeployment
 from tools.containers.failure import wait_until
-from tools.containers.manual import GUIDE, blocks, commands
+from tools.containers.manual import DEPLOY, blocks, commands
 from typing_extensions import override
 
 
@@ -69,8 +69,8 @@ class Compose(JoinedDeployment):
     @override
     def procedure(self, heading: str) -> list[str]:
         # Each command gets a new shell, which must know the guide's function.
-        _, define_roll = commands(GUIDE, "With Compose", self.kind)
+        _, define_roll = commands(DEPLOY, "With Compose", self.kind)
         return [f"{define_roll}\n{command}" for command in super().procedure(heading)]
 
     def _file(self) -> str:
-        return blocks(GUIDE, "With Compose", "yaml compose")[0]
+        return blocks(DEPLOY, "With Compose", "yaml compose")[0]

@@ -6,7 +6,7 @@ from typing import Any, ClassVar
 
 from tools.containers.failure import wait_until
 from tools.containers.load import Load
-from tools.containers.manual import GUIDE, commands
+from tools.containers.manual import DEPLOY, OPERATE, commands
 from tools.containers.sandbox import Sandbox
 from typing_extensions import override
 
@@ -39,7 +39,7 @@ class Deployment(ABC):
 
 
 class JoinedDeployment(Deployment):
-    """The replicas of docs/join.md."""
+    """The replicas of docs/deploy.md."""
 
     kind: ClassVar[str]
     """The word that marks this engine's blocks in the guide."""
@@ -74,7 +74,7 @@ class JoinedDeployment(Deployment):
 
     def procedure(self, heading: str) -> list[str]:
         """Return this engine's commands under *heading* in the guide."""
-        return commands(GUIDE, heading, self.kind)
+        return commands(DEPLOY if heading.startswith("With ") else OPERATE, heading, self.kind)
 
     def follow(self, heading: str) -> None:
         """Type the commands under *heading*."""

@@ -4,7 +4,7 @@ import json
 
 from tools.containers.deployment import JoinedDeployment
 from tools.containers.failure import wait_until
-from tools.containers.manual import GUIDE, blocks
+from tools.containers.manual import DEPLOY, blocks
 from typing_extensions import override
 
 
@@ -20,7 +20,7 @@ class Kubernetes(JoinedDeployment):
 
     @override
     def deploy(self) -> None:
-        (manifests,) = blocks(GUIDE, "With Kubernetes", "yaml kubernetes")
+        (manifests,) = blocks(DEPLOY, "With Kubernetes", "yaml kubernetes")
         (self.sandbox.home / "hall.yaml").write_text(manifests, encoding="utf-8")
         self.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
         self.follow("With Kubernetes")

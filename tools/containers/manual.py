@@ -8,6 +8,7 @@ from tools.containers.failure import PlayError
 
 ROOT = Path(__file__).resolve().parents[2]
 GUIDE, DJANGO = "docs/join.md", "docs/django.md"
+DEPLOY, OPERATE = "docs/deploy.md", "docs/operate.md"
 
 
 def blocks(page: str, heading: str, kind: str) -> list[str]:

@@ -1,4 +1,4 @@
-"""The procedures of docs/join.md, and what must be true after each."""
+"""The procedures of docs/operate.md, and what must be true after each."""
 
 import json
 import uuid
