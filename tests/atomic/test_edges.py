@@ -210,6 +210,7 @@ def test_an_asyncio_recipe_is_refused_within_a_function() -> None:
     async def main() -> None:
         store, refused = Store(), []
         options = {"AsyncSemaphore": {"permits": 1}, "AsyncBarrier": {"parties": 1}}
+        options["AsyncSchedule"] = {"every_seconds": 1}
         made = [recipes.AsyncSession(store), recipes.AsyncConfiguration(store, "")]
         names = {name for name in recipes.__all__ if name.startswith("Async")}
         names -= {type(recipe).__name__ for recipe in made}

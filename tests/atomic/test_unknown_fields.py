@@ -614,3 +614,56 @@ def test_an_object_cannot_bring_its_fields_into_a_class_that_forbids_them(store:
 
     with pytest.warns(UserWarning, match="another value"), pytest.raises(ValueError, match="paid"):
         store.atomic(lambda: closed.update(k=rows["k"]))()
+
+
+@pytest.fixture
+def lines(store):
+    """Return the old code's dict of a lamp and a desk."""
+    ReplicatedDict(store, "").update(a=LAMP, b=DESK)
+    return ReplicatedDict(store, "", type=Line)
+
+
+def test_a_constant_spreads_no_fields(store, lines):
+    """It inherits anew in each call. Within one call, it cannot be told from a copied value."""
+    constant = Line(**NEW)
+
+    @store.atomic
+    def reset(keys):
+        for key in keys:
+            lines[key] = constant
+            line = lines[key]
+        return line
+
+    with pytest.raises(ValueError, match="each place its own copy"):
+        reset("ab")
+    for key in "abc":
+        reset(key)
+
+    assert [stored(store, key).get("colour") for key in "abc"] == ["red", "oak", None]
+
+
+@pytest.mark.parametrize("raises", [False, True])
+def test_an_object_keeps_its_fields_however_it_leaves_a_function(store, lines, raises):
+    """It need not be the result."""
+    kept = []
+
+    @store.atomic
+    def keep():
+        kept.append(lines["a"])
+        if raises:
+            raise LookupError
+
+    with suppress(LookupError):
+        keep()
+    lines["b"] = kept[-1]
+
+    assert stored(store, "b") == LAMP
+
+
+def test_copies_of_a_list_can_grow_again_and_again(store, orders):
+    """The elements were read from an earlier value than the one that is replaced."""
+    order = orders["17"]
+    for _ in range(3):
+        orders["17"] = order = replace(order, lines=[Line(**NEW), *order.lines])
+
+    assert stored(store) == ORDER | {"lines": [NEW, NEW, NEW, LAMP, DESK]}

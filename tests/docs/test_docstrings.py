@@ -18,7 +18,7 @@ ELSEWHERE = (
     "multipaxos.system.windows",
     "multipaxos.__main__",
 )
-"""Examples that need a cluster, what needs an extra or Windows, and what runs when it is imported."""
+"""Examples that need a cluster, what needs an extra or Windows, and what runs on import."""
 
 
 def module_names() -> list[str]:

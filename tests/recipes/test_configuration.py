@@ -72,6 +72,17 @@ def test_a_typed_view_gives_each_reader_its_own_object(store: Value) -> None:
         view["odd"]
 
 
+def test_an_object_from_a_typed_view_keeps_its_unknown_fields(store):
+    """It does not get those of the object that it replaces."""
+    plain = ReplicatedDict(store, "plans/")
+    plain.update({name: {"price": 1, "features": [], "name": name} for name in "ab"})
+
+    with Configuration(store, "plans/", type=Plan) as view:
+        ReplicatedDict(store, "plans/", type=Plan)["b"] = view["a"]
+
+    assert plain["b"]["name"] == "a"
+
+
 def test_a_typed_view_cannot_hold_texts(store: Value) -> None:
     """The two options contradict each other."""
     with pytest.raises(ValueError, match="leave out json=False"):

@@ -178,7 +178,7 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
             )
         if self._codec is None or text is None:
             return text
-        return self._codec.decode(self._prefix + name, text)
+        return self._codec.lend(self._prefix + name, text)
 
     async def _open(self) -> None:
         """Load the view and follow the changes. In an outage, begin with what was preloaded."""

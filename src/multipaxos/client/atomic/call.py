@@ -53,12 +53,12 @@ def _copy_of(arguments: list[Any], shared: dict[int, object], run: Run) -> list[
     return arguments
 
 
-def _checked_objects(result: object) -> dict[int, object]:
-    """Return the objects in *result*. Raises TypeError if one of them would run after the call."""
-    objects, foreign = reachable(result)
+def _check_result(result: object) -> None:
+    """Raise TypeError if a part of *result* would run after the call, outside its snapshot."""
+    _, foreign = reachable(result)
     for part in foreign:
         if isinstance(part, ValuesView | ItemsView):
-            objects |= _checked_objects([*part])
+            _check_result([*part])
         if isinstance(part, CoroutineType):
             part.close()
             raise TypeError(NOT_PLAIN)
@@ -67,7 +67,6 @@ def _checked_objects(result: object) -> dict[int, object]:
                 f"an atomic function cannot return a lazy {type(part).__name__}, which would run "
                 "after the call: return a list"
             )
-    return objects
 
 
 @dataclass(slots=True, eq=False, kw_only=True)
@@ -110,13 +109,13 @@ class Call:
     """Those of *keys* that the last snapshot really had."""
     _has_returned: bool = False
     _result: Any = None
-    _conclude: Callable[[], None] = lambda: None
+    _last_run: Run | None = None
     _error: BaseException | None = None
 
     def run(self, run: Run) -> None:
         """Run the function once, and keep its result or its exception."""
         self.runs += 1
-        self.writes, self._error = [], None
+        self.writes, self._error, self._last_run = [], None, run
         try:
             self.context.copy().run(self._run, run)
         except BaseException as error:  # noqa: BLE001 - the caller gets it
@@ -125,7 +124,8 @@ class Call:
         if isinstance(self._error, KeyboardInterrupt | SystemExit):
             self.finish()
         elif not run.is_complete:
-            self._error = None  # Nobody gets it, and its traceback would keep the whole run alive.
+            # Nobody gets the error, and its traceback would keep the whole run alive.
+            self._error = self._last_run = None
         texts = run.snapshot.texts
         changed = {key for key, text in self._seen.items() if texts.get(key) != text}
         if changed and not run.is_complete and len(run.keys) <= len(self.keys):
@@ -141,7 +141,7 @@ class Call:
         count = len(arguments) - len(self.keywords)
         options = dict(zip(self.keywords, arguments[count:], strict=True))
         self._result = self.function(*arguments[:count], **options)
-        self._conclude = partial(run.conclude, _checked_objects(self._result))
+        _check_result(self._result)
         if run.is_complete:
             self.writes = run.writes(assumes_new=self._has_returned)
             self._has_returned = True
@@ -180,7 +180,8 @@ class Call:
 
     def result(self) -> Any:
         """Return the result of the call, which has ended, or raise its exception."""
+        if (run := self._last_run) and run.is_over:
+            run.conclude(is_committed=self._error is None)
         if self._error is not None:
             raise self._error
-        self._conclude()
         return self._result

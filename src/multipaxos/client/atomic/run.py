@@ -1,6 +1,6 @@
 """One run of an atomic function: what it has read, and what it would write."""
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import partial
@@ -12,7 +12,13 @@ from multipaxos.client.codecs.memory import MEMORY
 from multipaxos.client.codecs.objects import SCALARS, Contents
 from multipaxos.client.codecs.origins import Origin, parse, unwrapped
 from multipaxos.client.codecs.plain import Codec, Reading
-from multipaxos.client.codecs.unknown_fields import NO_FIELDS, Ledger, Writer, check_lists
+from multipaxos.client.codecs.unknown_fields import (
+    NO_FIELDS,
+    Ledger,
+    Writer,
+    check_heirs,
+    check_lists,
+)
 
 Texts: TypeAlias = dict[str, str | None]
 """The JSON of some keys, with None for a key that does not exist."""
@@ -81,14 +87,13 @@ class Run:
         self._writers: list[Writer] = []
         self._has_returned = False
 
-    def conclude(self, returned: Container[int]) -> None:
-        """Remember what this run, which has taken effect, has written and *returned*."""
-        for writer in self._writers:
+    def conclude(self, *, is_committed: bool) -> None:
+        """Remember the objects of this run, the last of its call. The program may keep them."""
+        for writer in self._writers if is_committed else ():
             writer.conclude()
         if self.ledger.has_fields:
-            entries = (entry for one, entry in self.ledger.entries.items() if one in returned)
             text_bytes = sum(len(text or "") for text in self.keys.values())
-            MEMORY.remember((one for one in entries if one[1] is not NO_FIELDS), text_bytes)
+            MEMORY.remember(self.ledger.lasting(), text_bytes)
 
     def need(self, keys: Iterable[str]) -> None:
         """Depend on *keys*. Raises Restart unless all their values are known."""
@@ -210,6 +215,7 @@ class Run:
                 if key in texts or parse(completed) != parse(self._text(key) or ""):
                     texts[key] = completed
         absent = {key for key in self.keys if self._text(key) is None}
+        check_heirs(self._writers)
         check_lists(self._writers, deleted=absent.union(self._deleted))
 
     def _depend_on(self, key: str) -> bool:

@@ -31,11 +31,20 @@ class Origin:
     """The origins of those of its parts that have unknown fields, at any depth."""
     doubt: "Origin | None" = None
     """The origin of a collection around it, if it is unclear which element has which fields."""
+    is_inherited: bool = False
+    """Whether its object is new, and has it only for one run. The object may be a constant."""
+    written_as: dict[str, object] = field(default_factory=dict)
+    """The identity that the object got at its last write to each key."""
 
     @property
     def identity(self) -> object:
         """The same for each reading of one stored object."""
         return self.key, self.text_hash, self.path
+
+    @property
+    def identities(self) -> set[object]:
+        """The stored objects for which its object stands."""
+        return {self.identity, *self.written_as.values()}
 
     @property
     def has_fields(self) -> bool:

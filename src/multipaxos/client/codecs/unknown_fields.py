@@ -9,7 +9,7 @@ Puts unknown fields back into the JSON that is written.
 4. A field that would change the decoded value is left out.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
@@ -72,6 +72,12 @@ class Ledger:
             self.entries |= {id(part): (part, origin) for part, origin in reading.origins}
             self.has_fields = True
 
+    def lasting(self) -> Iterator[tuple[object, Origin]]:
+        """Yield the entries that are worth remembering after the run."""
+        for part, origin in self.entries.values():
+            if origin is not NO_FIELDS and not origin.is_inherited:
+                yield part, origin
+
     def adopt(self, copies: Mapping[int, object]) -> None:
         """Let the *copies* of arguments stand for their originals, whose ids are the keys."""
         for original, part in copies.items():
@@ -86,7 +92,7 @@ class Writer:
     def __init__(self, key: str, value: Any, codec: Codec, place: Origin, ledger: Ledger) -> None:
         self.key = key
         self._value, self._codec, self._place, self._ledger = unwrapped(value), codec, place, ledger
-        self._text_bytes = 0
+        self._text = ""
         self.owners: list[_Owner] = []
         self.at_risk: list[Origin] = []
         """The lists that have got a new element."""
@@ -113,15 +119,19 @@ class Writer:
 
     def complete(self, text: str) -> str:
         """Return *text*, the JSON of the value, with its unknown fields."""
-        tree, self._text_bytes = parse(text), len(text)
+        tree, self._text = parse(text), text
         self._visit(self._value, tree, (), self._root(tree))
-        return _Draft(self.key, tree, self._codec, self.owners).completed() if self.owners else text
+        if self.owners:
+            self._text = _Draft(self.key, tree, self._codec, self.owners).completed()
+        return self._text
 
     def conclude(self) -> None:
         """Let the next write of these objects start from this one, which has taken effect."""
         for origin, parts in self._new_parts:
             origin.parts = parts
-        MEMORY.remember(self._newcomers, self._text_bytes)
+        for owner in self.owners:
+            owner.origin.written_as[self.key] = self.key, hash(self._text), owner.path
+        MEMORY.remember(self._newcomers, len(self._text))
 
     @cached_property
     def _origins(self) -> list[Origin]:
@@ -131,7 +141,7 @@ class Writer:
     @cached_property
     def _taken(self) -> set[object]:
         """The identities of the origins whose fields stay with their own objects in the value."""
-        return {origin.identity for origin in self._origins if origin.fields}
+        return {one for origin in self._origins if origin.fields for one in origin.identities}
 
     def _root(self, tree: Any) -> Origin:
         return self._place if _may_inherit(self._value, tree, self._place) else NO_FIELDS
@@ -144,7 +154,7 @@ class Writer:
 
     def _settle(self, value: object, tree: Any, old: Origin) -> Origin:
         """Enter the new object *value* in the ledger, as the heir of *old*."""
-        origin = replace(old, kind=type(value), parts={})
+        origin = replace(old, kind=type(value), parts={}, is_inherited=True)
         if is_list(value, tree):
             # The commit checks both the elements that it has, and those that it has replaced.
             elements = (
@@ -192,13 +202,26 @@ class Writer:
         return after
 
 
+def check_heirs(writers: list[Writer]) -> None:
+    """Raise ValueError if a new object would take what it has inherited to several places."""
+    seen = set()
+    for origin in (owner.origin for writer in writers for owner in writer.owners):
+        if origin.is_inherited and id(origin) in seen:
+            raise ValueError(
+                f"a new object has inherited {origin.first_field()} at {origin.key!r}, "
+                "and would be written to several places: give each place its own copy"
+            )
+        seen.add(id(origin))
+
+
 def check_lists(writers: list[Writer], deleted: set[str]) -> None:
     """
     Raise ValueError if an element that may still be there would lose its fields in this commit.
 
     A list that returns to one of the keys that were *deleted* starts afresh.
     """
-    written = {owner.origin.identity for writer in writers for owner in writer.owners}
+    kept = (owner.origin for writer in writers for owner in writer.owners)
+    written = {identity for origin in kept for identity in origin.identities}
     for writer in writers:
         for owner in (owner for origin in writer.at_risk for owner in origin.owners()):
             starts_afresh = owner.key == writer.key and owner.key in deleted
