@@ -18,6 +18,7 @@ import pytest
 from tests.atomic.world import Store, run
 
 from multipaxos import ReplicatedDict, Value
+from multipaxos.client.codecs.memory import MEMORY
 
 
 @dataclass
@@ -286,6 +287,8 @@ def test_discarded_values_are_freed(store: Value, kind: Any, *, is_atomic: bool)
     store.set("17", json.dumps(large))
     read = store.atomic(orders.__getitem__) if is_atomic else orders.__getitem__
     kept = read("17")
+    gc.collect()
+    MEMORY._sweep()  # noqa: SLF001 - an earlier test's many objects have put off the next sweep
 
     tracemalloc.start()
     try:
