@@ -61,7 +61,7 @@ class Program:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            encoding="cp1252",
+            encoding="utf-8",
             errors="replace",
         )
         self.printed, self._reader = "", Thread(target=self._read, daemon=True)
@@ -132,6 +132,13 @@ def test_commands_work_or_say_which_systems_they_need(windows):
     assert 'Python für Ω\\python.exe" server.py A' in runs["example my-paxos"][1]
 
 
+def test_arguments_and_output_stay_as_they_are(windows):
+    """By default, click expands arguments on Windows, and a pipe has the system's code page."""
+    printed = windows.start("-m", "multipaxos", "setup", "Ω $OS", "A=127.0.0.1").finish()
+
+    assert r"Zoë''s Ω files\Ω $OS\cluster.toml'" in printed
+
+
 def test_an_endless_solution_is_stopped(windows):
     """Windows has neither resource limits nor a timer for processor time."""
     (windows.folder / "quorum.py").write_text("while True: pass\n")
@@ -185,6 +192,7 @@ print(seats["7F"], client.get("bytes"))
     assert "Ada Ada" in printed
     assert r"Ada b'\r\n\x1a\n'" in printed
     assert "stops" not in printed
+    assert "open files" not in printed
 
 
 def test_the_pytest_plugin_works(windows):

@@ -151,6 +151,7 @@ class Commands(click.Group):
         _refuse_closed_output()
         _escape_unencodable_output()
         run: Any = super().main
+        extra["windows_expand_args"] = False  # Or click would rewrite a value such as "~" or "*".
         if not standalone_mode:
             return run(*arguments, standalone_mode=False, **extra)
         atexit.register(gc.freeze)  # Or the last collection takes a third of a short command.
@@ -258,7 +259,8 @@ def _escape_unencodable_output() -> None:
     for stream in (sys.stdout, sys.stderr):
         reconfigure = getattr(stream, "reconfigure", None)
         if reconfigure is not None:
-            reconfigure(errors="backslashreplace")
+            # Windows would give a pipe a code page that lacks most letters.
+            reconfigure(encoding="utf-8" if IS_WINDOWS else None, errors="backslashreplace")
 
 
 def _is_output_lost() -> bool:

@@ -14,7 +14,7 @@ CERTIFICATE: Mapping[int, str] = {
         (18, 19, 20, 21),
         "its certificate is from an unknown CA: name the file with that CA's certificate (ca_file "
         "below [tls], --tls-ca-file, or tls_ca_file in Python). With join, this means that the "
-        "replicas' secrets differ",
+        "replicas' secrets differ, or that another project uses the port",
     ),
 }
 """What is wrong with a server's certificate, by OpenSSL's code."""

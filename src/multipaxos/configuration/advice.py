@@ -36,6 +36,13 @@ def after_lost_votes(lost: Sequence[str]) -> str:
     )
 
 
+def exported(name: str, value: object) -> str:
+    """Return the command that sets the variable *name*; on Windows, in PowerShell."""
+    if sys.platform == "win32":
+        return "$env:{} = '{}'".format(name, str(value).replace("'", "''"))
+    return f"export {name}={quoted(value)}"
+
+
 def quoted(word: object) -> str:
     """Return *word* as a shell needs it; in double quotes, since the command is in single ones."""
     text = str(word)

@@ -172,7 +172,7 @@ class ProxyProcess:
         self._log.note("start", text, address=address, release=release())
         if not ip_address(getattr(self._listening.getHost(), "host", "::1")).is_loopback:
             self._log.alert("exposed", "takes passwords and data from other hosts without TLS")
-        if allowed < CONNECTIONS_MAX:
+        if allowed < CONNECTIONS_MAX and not IS_WINDOWS:
             self._log.alert("files", f"takes only {allowed} clients: raise the limit of open files")
 
     def _stop_for(self, error: BaseException | None) -> None:

@@ -30,6 +30,7 @@ from multipaxos.runtime.peers.listening import listen_tcp
 from multipaxos.runtime.scripting.threads import Threads, why_no_lua
 from multipaxos.runtime.serving.back_end import ServerBackEnd
 from multipaxos.runtime.serving.session import ServerSession
+from multipaxos.system.platforms import IS_WINDOWS
 from multipaxos.trace import TraceObserver
 
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ class Server(Node):
             if name in options.without:
                 yield f"{name} stays on: without it, this server would fall behind the others"
         yield from differences(options.config, self.replica.snapshot.charter)
-        if (allowed := self.port.rules.connections_max) < CONNECTIONS_MAX:
+        if (allowed := self.port.rules.connections_max) < CONNECTIONS_MAX and not IS_WINDOWS:
             limit = f"{allowed} clients at a time, not {CONNECTIONS_MAX}"
             yield f"the limit of open files allows only {limit}"
 

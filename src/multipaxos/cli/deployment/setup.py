@@ -42,7 +42,7 @@ from multipaxos.cli.statuses import Found, ask_all
 from multipaxos.cli.targets import Targets
 from multipaxos.client import OtherServerError
 from multipaxos.configuration.address import PORT_MAX, Address, ConfigError, parse_address
-from multipaxos.configuration.advice import quoted
+from multipaxos.configuration.advice import exported, quoted
 from multipaxos.configuration.config import ServerConfig, tables_of
 from multipaxos.configuration.former_servers import UNKNOWN
 from multipaxos.configuration.limits import is_cluster_name, is_uid
@@ -280,7 +280,7 @@ def _instructions(set_up: SetUp, known: Servers, changed: Sequence[str]) -> str:
             ports = f"{server.peer.port} (UDP and TCP) and {server.client.port} (TCP)"
             lines.append(f"Open the ports {ports} on {server.peer.host}.")
         install_new = f"{commands[0]} {' '.join(server.uid for server in new)}"
-        export = f"export {CONFIG_VARIABLE}={quoted((folder / plan.CONFIG).absolute())}"
+        export = exported(CONFIG_VARIABLE, (folder / plan.CONFIG).absolute())
         if not known:
             commands = [export, *commands, "multipaxos status"]
         elif known.keys() & set_up.config.servers:
