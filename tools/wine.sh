@@ -23,6 +23,7 @@ install_python() {
     rm -rf "$work/new" "$python"
     micromamba create --yes --quiet --root-prefix "$work/mamba" --platform win-64 --prefix "$work/new" --channel conda-forge python=3.13
     rm -rf "$work/new/lib"  # Wine would confuse it with Lib.
+    rm "$work/new/DLLs/_wmi.pyd"  # It crashes Wine 8, and the module platform can do without it.
     mv "$work/new" "$python"
     # The package cryptography needs ProcessPrng, which Wine 8 lacks.
     printf 'LIBRARY bcryptprimitives.dll\nEXPORTS\nProcessPrng=advapi32.SystemFunction036\n' >"$work/random.def"
