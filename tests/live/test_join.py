@@ -30,7 +30,9 @@ STAY = (
     BEGIN
     + """
 store = join(timeout_seconds=1)
-print("count:", until_it_works(lambda: store.call("INCR", "starts")))
+name = os.urandom(8).hex()  # A repeated INCR could count this start twice.
+until_it_works(lambda: store.call("SADD", "starts", name))
+print("count:", until_it_works(lambda: store.call("SCARD", "starts")))
 signal.pause()
 """
 )

@@ -144,11 +144,12 @@ def test_importing_it_loads_only_the_standard_library(python: Path) -> None:
 def test_the_client_needs_only_what_it_declares(
     multipaxos_store: Value, client: Path, tmp_path: Path
 ) -> None:
-    """With its four dependencies it takes a lock, and says where the server has gone."""
+    """With its dependencies it takes a lock, and says where the server has gone."""
     packages = tmp_path / "packages"
     zipfile.ZipFile(client).extractall(packages)
     dependencies = read_project(CLIENT)["dependencies"]
-    for found in (distribution(wanted.partition(">")[0]) for wanted in dependencies):
+    names = (wanted.partition(">")[0] for wanted in dependencies if "win32" not in wanted)
+    for found in map(distribution, names):
         for name in {file.parts[0] for file in found.files or ()} - {"__pycache__"}:
             (packages / name).symlink_to(str(found.locate_file(name)))
     program = f"import sys; sys.path.append({str(packages)!r}){USE_THE_CLIENT}"
