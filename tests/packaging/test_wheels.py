@@ -156,7 +156,7 @@ def test_the_client_needs_only_what_it_declares(
 
     said = run(sys.executable, "-I", "-S", "-c", program, *multipaxos_store.addresses)
 
-    assert len(dependencies) == 4
+    assert len(dependencies) == 6
     assert multipaxos_store.get("holder") == "the wheel"
     assert said == "ReplicatedValue is not in multipaxos-client: install multipaxos"
 
