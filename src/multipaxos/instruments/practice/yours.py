@@ -56,6 +56,7 @@ def strategy_of(name: str, solution: Solution) -> type[BaseReplicatedValue]:
     given: dict[str, object] = {
         "__doc__": f"{exercise.title}, as written in {solution.filename}.",
         "solution": solution,
+        "_is_broken_on_purpose": True,  # A learner's mistake must show its harm.
     }
     if exercise.mixin is not None:
         return type(exercise.mixin.__name__, (exercise.mixin,), given)
