@@ -93,6 +93,22 @@ time.sleep(999)
     assert "imported: set()" in running.printed
 
 
+def test_threads_from_before_a_patch_do_not_sleep_in_gevent(machine):
+    """A real thread that wakes in a greenlet while Python exits can crash the worker."""
+    program = """
+store = join(timeout_seconds=100)
+flags, sleep, sleepers = Configuration(store, "flags/"), time.sleep, set()
+time.sleep = lambda seconds: sleepers.add(sys._getframe(1).f_code.co_qualname) or sleep(seconds)
+for colour in "red", "blue":
+    store.set("flags/colour", colour)
+    while (flags._preloader.loaded or [None])[0] != {"colour": colour}:
+        sleep(0.05)
+print("sleepers:", sleepers)
+"""
+
+    assert "sleepers: set()" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
+
+
 def test_a_replica_whose_server_shares_its_wrong_clock_does_not_stop_a_schedule(machine):
     """Its runs keep the time of the other servers. A job may stop its own schedule."""
     (machine.folder / "skewed").mkdir()
@@ -180,3 +196,22 @@ atexit.register(lambda: (schedule.stop(), print("outcome:", schedule.last_run().
 has_begun.wait()
 """
     assert "outcome: died" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
+
+
+def test_a_worker_that_gevent_is_about_to_patch_does_not_preload(machine):
+    """A real thread that connects during the patch can hang the worker's first call."""
+    program = """
+from gevent import monkey
+from multipaxos.recipes import loading
+store = join(timeout_seconds=100)
+store.set("flags/colour", "red")
+flags, started = Configuration(store, "flags/"), []
+loading.start_daemon = started.append
+if os.fork():
+    os.wait()
+else:
+    monkey.patch_all()
+    print("threads:", len(started), flags["colour"])
+"""
+
+    assert "threads: 0 red" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()

@@ -7,7 +7,7 @@ would inherit.
 
 import _thread
 import logging
-import time
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from weakref import WeakSet
@@ -32,6 +32,7 @@ from multipaxos.joining.settings import STOPPED_VARIABLE, Settings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.forking import tell_after_fork
 from multipaxos.system.native import native
+from multipaxos.system.threads import sleep_for_new_thread
 
 TURN_SECONDS = 0.25
 LOOKUP_SECONDS, CLIENT_LOOKUP_SECONDS = 1.0, 30.0
@@ -144,9 +145,9 @@ class Supervisor:
     def _start_thread(self) -> None:
         self._thread = thread = object()
         # Thread.start would wait, and under gevent that runs other code in the middle of a fork.
-        _thread.start_new_thread(self._keep, (thread,))
+        _thread.start_new_thread(self._keep, (thread, sleep_for_new_thread()))
 
-    def _keep(self, thread: object) -> None:
+    def _keep(self, thread: object, sleep: Callable[[float], object]) -> None:
         while self._thread is thread:
             self._children = [child for child in self._children if not native.has_ended(child)]
             try:
@@ -159,7 +160,7 @@ class Supervisor:
                 self._trouble = f"this replica runs no server: {error}"
                 is_own = not isinstance(error, ConfigError)
                 self._say(logging.WARNING, self._trouble, by_anybody=is_own)
-            time.sleep(TURN_SECONDS)
+            sleep(TURN_SECONDS)
 
     def _take_turn(self) -> None:
         try:

@@ -2,7 +2,6 @@
 # ruff: noqa: SLF001 - the pools of a joined store are not public
 
 import os
-import time
 from contextlib import suppress
 from typing import NamedTuple
 from weakref import WeakSet, ref
@@ -13,7 +12,7 @@ from multipaxos.client.value import Value
 from multipaxos.recipes.calls import Call
 from multipaxos.recipes.thread_runner import ThreadRunner
 from multipaxos.system.forking import restart_after_fork
-from multipaxos.system.threads import start_daemon
+from multipaxos.system.threads import may_gevent_patch, sleep_for_new_thread, start_daemon
 
 READ_TOGETHER = 1000
 """The most keys that one request reads."""
@@ -47,7 +46,7 @@ class Preloader:
     """
     Keeps the keys with *prefix* loaded, until it is dropped or *store* is closed.
 
-    Its thread may begin before gevent patches a forked worker. So that thread has a *pool* of its
+    Its thread may begin before gevent patches the process. So that thread has a *pool* of its
     own, and shares nothing with the program but :attr:`loaded`.
     """
 
@@ -59,7 +58,7 @@ class Preloader:
         self._start()
 
     def _start(self) -> None:
-        weak, process = ref(self), os.getpid()
+        weak, process, sleep = ref(self), os.getpid(), sleep_for_new_thread()
         pool, runner, prefix = self._store._pool, self._runner, self._prefix
 
         def is_wanted() -> bool:
@@ -78,7 +77,7 @@ class Preloader:
                 # The first read reports what is wrong.
                 with suppress(Exception), Call(runner, runner.jobs) as call:
                     finish(load_and_await_change(call))
-                time.sleep(LOOK_SECONDS)
+                sleep(LOOK_SECONDS)
             if os.getpid() == process:
                 with suppress(Exception):  # gevent cannot close a socket from before its patch.
                     runner.store.close()
@@ -91,6 +90,8 @@ _preloaders: WeakSet[Preloader] = WeakSet()
 
 
 def _restart_all() -> None:
+    if may_gevent_patch():
+        return  # A real thread that connects during the patch can hang the worker.
     for preloader in [*_preloaders]:
         preloader._start()
 

@@ -1,5 +1,5 @@
 """
-Starts a thread from a daemon thread, which may still run while Python exits.
+Helps daemon threads, which may still run while Python exits or gevent patches the process.
 
 Early releases of Python 3.11, such as Debian's, crash if a thread first runs during that exit.
 """
@@ -7,6 +7,7 @@ Early releases of Python 3.11, such as Debian's, crash if a thread first runs du
 import _thread
 import atexit
 import os
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -34,6 +35,23 @@ def start_daemon(work: Callable[[], object]) -> None:
     except RuntimeError:
         _starting.remove(process)
         raise
+
+
+def sleep_for_new_thread() -> Callable[[float], object]:
+    """
+    Return a ``sleep`` for a thread that starts now, which no later patch by gevent changes.
+
+    A real thread crashes the process if it wakes from gevent's ``sleep`` while Python exits.
+    """
+    never_released = _thread.allocate_lock()
+    never_released.acquire()
+    return lambda seconds: never_released.acquire(timeout=seconds)
+
+
+def may_gevent_patch() -> bool:
+    """Tell whether gevent's patches are imported but not applied, as in gunicorn's new worker."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and not monkey.is_module_patched("socket")
 
 
 @atexit.register
