@@ -151,7 +151,8 @@ def test_a_lock_is_taken_from_a_silent_older_holder_only_after_the_stated_lease(
     assert not patient.acquire(timeout_seconds=0.3)
 
     with Lock(store, key="silent", lease_seconds=LONG, older_lease_seconds=0.1):
-        assert older("silent.seconds_left < 0")
+        # It is exactly 0 if a busy machine let the lease run out within acquire().
+        assert older("silent.seconds_left <= 0")
 
 
 def test_both_libraries_share_the_other_recipes(store: Value, older: Older) -> None:
