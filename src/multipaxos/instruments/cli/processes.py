@@ -360,8 +360,6 @@ def has_colour(console: Console) -> bool:
 
 def _environment(*, colour: bool, width: int | None) -> dict[str, str]:
     environment = {name: value for name, value in os.environ.items() if name != "FORCE_COLOR"}
-    if IS_WINDOWS:
-        environment["PYTHONIOENCODING"] = "utf-8"
     if colour:
         environment["FORCE_COLOR"] = "1"
     if width is not None:
