@@ -76,6 +76,7 @@ PARTS: list[Part[Any]] = [
         [
             Act("clients", KubernetesServers.use_clients, NO_FAILED_CALL),
             Act("change", KubernetesServers.change, NO_FAILED_CALL),
+            Act("release", KubernetesServers.change_release, NO_FAILED_CALL),
             Act("restore", KubernetesServers.restore, OUTAGE),
         ],
     ),

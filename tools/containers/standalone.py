@@ -73,7 +73,8 @@ class KubernetesServers(Deployment):
     def deploy(self) -> None:
         set_up, *install = commands(PAGE, "Kubernetes")
         built = self.run("ctr -n k8s.io images list --quiet | grep /multipaxos:1$").strip()
-        self.run(f"ctr -n k8s.io images tag {built} {set_up.partition('--image ')[2]}")
+        image = set_up.partition("--image ")[2]
+        self.run(f"ctr -n k8s.io images tag {built} {image} {image.replace(':', ':next-')}")
         self.run(set_up)
         # The file offers this line for clusters with fewer nodes than servers.
         self.sandbox.edit("main/kustomization.yaml", old="# - {op: remove", new="- {op: remove")
@@ -104,15 +105,23 @@ class KubernetesServers(Deployment):
         )
         if read != str(written):
             raise PlayError(f"the sidecar wrote {written}, and the Service read {read}")
-        self.run(
-            "kubectl -n store exec -i multipaxos-0 -- multipaxos rules set quota_mib 512 "
-            "--user admin --password-file /dev/stdin <~/main/admin.password"
-        )
+        self._as_admin("multipaxos rules set quota_mib 512")
 
     def change(self) -> None:
         """Install a change that restarts the pods."""
         self.sandbox.edit("main/kustomization.yaml", old="cpu: 500m", new="cpu: 400m")
         self.run("multipaxos install ~/main")
+
+    def change_release(self) -> None:
+        """Follow docs/upgrading.md, with another tag of the same image."""
+        self.sandbox.edit("main/kustomization.yaml", old='newTag: "', new='newTag: "next-')
+        self.run("multipaxos install ~/main")
+        self.settle()
+        images = self.run("kubectl -n store get pods -o jsonpath={..spec.containers[0].image}")
+        if {":next-" in image for image in images.split()} != {True}:
+            raise PlayError(f"the pods run {images}")
+        self._as_admin("multipaxos upgrade")
+        self._as_admin("multipaxos upgrade finish")
 
     def restore(self) -> None:
         """Back up and restore, while the writer and the sidecar keep running."""
@@ -132,6 +141,12 @@ class KubernetesServers(Deployment):
         if not reply.startswith(":"):
             raise PlayError(f"the sidecar has replied {reply}")
         return int(reply[1:])
+
+    def _as_admin(self, command: str) -> None:
+        self.run(
+            f"kubectl -n store exec -i multipaxos-0 -- {command} "
+            "--user admin --password-file /dev/stdin <~/main/admin.password"
+        )
 
     def _in_shop(self, command: str) -> str:
         return self.run(f"kubectl exec deployment/shop --container shop -- {command}").strip()
