@@ -215,3 +215,29 @@ else:
 """
 
     assert "threads: 0 red" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()
+
+
+def test_a_test_run_that_ends_during_a_turn_of_the_supervisor_leaves_no_folder(machine):
+    """The turn would create the folder again, or make the server rescue its state."""
+    program = """
+import atexit, threading
+from multipaxos.joining import directory, isolation
+
+began, opened = threading.Event(), threading.Event()
+atexit.register(lambda: opened.wait() and print("left:", glob.glob("multipaxos-*")))
+isolation.Isolation().empty()
+store, open_locks = join(), directory.Locks.open
+(supervisor,) = isolation.supervisors.values()
+
+def open_late(locks):
+    began.set()
+    while supervisor.serves(store):
+        time.sleep(0.2)
+    open_locks(locks)
+    opened.set()
+
+directory.Locks.open = open_late
+began.wait()
+"""
+
+    assert "left: []" in machine.start("-c", BEGIN + program, TMPDIR=str(machine.folder)).finish()

@@ -7,6 +7,7 @@ would inherit.
 
 import _thread
 import logging
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from math import inf
@@ -35,6 +36,7 @@ from multipaxos.system.native import native
 from multipaxos.system.threads import sleep_for_new_thread
 
 TURN_SECONDS = 0.25
+STOP_POLLS, STOP_POLL_SECONDS = 1000, 0.01
 LOOKUP_SECONDS, CLIENT_LOOKUP_SECONDS = 1.0, 30.0
 """How often names are looked up while no server runs: in general, and once all are elsewhere."""
 PAUSE_SECONDS, PAUSE_SECONDS_MAX = 1.0, 15.0
@@ -62,6 +64,8 @@ class Supervisor:
         """Keeps one pool alive, so that a program that drops its store remains a voter."""
         self._thread: object = None
         """Stands for the one thread that may go on."""
+        self._running: set[object] = set()
+        """Stands for the threads that have not ended."""
         self._children: list[int] = []
         self._proxy = ProxySupervisor(self._directory)
         self._has_server = self._is_relay = self._has_launched = False
@@ -107,14 +111,17 @@ class Supervisor:
         return self._settings
 
     def stop(self) -> None:
-        """Leave the replica at once, although stores are still open."""
+        """Leave the replica, although stores are still open."""
         self._thread = None
         self._pools.clear()
+        for _ in range(STOP_POLLS):
+            if self._running:  # A turn in progress would take the locks again.
+                time.sleep(STOP_POLL_SECONDS)
         self._leave()
 
     def after_fork(self) -> None:
         """Take part as another process: neither the locks nor the thread were inherited."""
-        self._children, self._is_relay = [], False
+        self._children, self._running, self._is_relay = [], set(), False
         if self._is_used():
             self._start_thread()
 
@@ -148,6 +155,7 @@ class Supervisor:
         _thread.start_new_thread(self._keep, (thread, sleep_for_new_thread()))
 
     def _keep(self, thread: object, sleep: Callable[[float], object]) -> None:
+        self._running.add(thread)
         while self._thread is thread:
             self._children = [child for child in self._children if not native.has_ended(child)]
             try:
@@ -155,12 +163,13 @@ class Supervisor:
                     self._proxy.take_turn(self._settings)
                     self._take_turn()
                 elif self._leave():
-                    return
+                    break
             except Exception as error:  # noqa: BLE001 - nothing else would restart the server
                 self._trouble = f"this replica runs no server: {error}"
                 is_own = not isinstance(error, ConfigError)
                 self._say(logging.WARNING, self._trouble, by_anybody=is_own)
             sleep(TURN_SECONDS)
+        self._running.discard(thread)
 
     def _take_turn(self) -> None:
         try:
