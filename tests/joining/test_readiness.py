@@ -88,6 +88,11 @@ def test_a_voter_without_a_server_says_why(site):
     assert site.ready() == "1 Not ready: its own name, a, does not resolve yet."
 
 
+def test_a_voter_without_a_directory_says_that_join_has_not_run(site):
+    """The first probe often comes before the program's imports have ended."""
+    assert "has not called join yet" in site.ready(state_dir=str(site.directory / "new"))
+
+
 def test_a_running_server_is_not_said_to_wait_for_its_name(site):
     """Asking DNS once more would also outlast the probe's timeout."""
     del site.answers["a"]

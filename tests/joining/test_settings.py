@@ -51,6 +51,8 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ({"peers": "localhost:1, localhost:2", "directory": None}, "pass me"),
         ({"metrics": 9100}, 'metrics must be a text, such as "0.0.0.0:9100"'),
         ({"metrics": "9100"}, 'metrics must be "host:port"'),
+        ({"metrics": "0.0.0.0:7001"}, "metrics needs another port than 7001"),
+        ({"peers": "app-0:9000", "metrics": "[::]:9100"}, "app-0:9000 uses 9000 and 9100"),
         ({"settings": ["lease_seconds"]}, "settings must be a dict"),
         ({"settings": "lease_seconds"}, "settings must be a dict, or a text such as"),
         ({"settings": {"lease_second": 2}}, "lease_second"),
@@ -200,6 +202,14 @@ def test_settings_reach_the_configuration_and_ask_for_another_server() -> None:
     found = load_config(tuned.directory / "cluster.toml").settings
     assert (found.rejoin_seconds, found.founding_grace_seconds) == (1e-05, 0.01)
     assert len({each.fingerprint for each in (plain, tuned, measured)}) == 3
+
+
+@pytest.mark.parametrize("me", ["app-1", "extra", None])
+def test_metrics_may_use_a_port_of_another_voter(me: str | None) -> None:
+    """Only a certain clash is refused."""
+    given = GOOD | {"peers": "app-0:9000, app-1", "me": me, "metrics": "0.0.0.0:9100"}
+
+    assert str(read_settings(**given).metrics) == "0.0.0.0:9100"
 
 
 def test_a_frozen_program_can_only_be_a_client(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -83,6 +83,11 @@ def what_is_missing(
 
 
 def _check_server(settings: Settings, own: Entry, answer: Answer) -> None:
+    if not settings.directory.exists():
+        raise NotReadyError(
+            f"{settings.directory} does not exist: the program has not called join yet, or "
+            "cannot create that directory"
+        )
     # On a full disk, a server runs on until it has used up the space that it has set aside.
     check_writable(settings.directory)
     if answer.failure:

@@ -15,7 +15,13 @@ from multipaxos.configuration.address import Address, ConfigError, parse_address
 from multipaxos.configuration.config import SERVERS_MAX, Config
 from multipaxos.configuration.in_code import mistakes_in
 from multipaxos.joining.directory import FINGERPRINT_BYTES
-from multipaxos.joining.entries import PROXY_PORT_OFFSET, Entry, named_like_this_host, read_entry
+from multipaxos.joining.entries import (
+    PEER_PORT_OFFSET,
+    PROXY_PORT_OFFSET,
+    Entry,
+    named_like_this_host,
+    read_entry,
+)
 from multipaxos.joining.program import is_frozen
 from multipaxos.joining.tuning import read_tuning
 from multipaxos.system.files import atomic_file
@@ -128,6 +134,8 @@ def read_settings(
             "name that is not on the list"
         )
     address = _given("metrics", metrics, _read_metrics)
+    if address is not None:
+        _check_metrics_port(address.port, [own] if own in entries else entries)
     tuning = _given("settings", settings, read_tuning)
     keys = _given("secret", secret, _read_secrets)
     path = _given("directory", directory, _read_directory)
@@ -198,6 +206,16 @@ def _read_metrics(given: object, what: str) -> Address:
     if not isinstance(given, str):
         raise ConfigError(f'{what} must be a text, such as "0.0.0.0:9100", not {given!r}')
     return parse_address(given.strip(), what, may_be_all=True)
+
+
+def _check_metrics_port(port: int, candidates: Sequence[Entry]) -> None:
+    """Raise ConfigError if the server uses *port*, whichever of the *candidates* it is."""
+    if all(port in (entry.port, entry.port + PEER_PORT_OFFSET) for entry in candidates):
+        entry = candidates[0]
+        raise ConfigError(
+            f"metrics needs another port than {port}, because the server of {entry} uses "
+            f"{entry.port} and {entry.port + PEER_PORT_OFFSET}"
+        )
 
 
 def _read_secrets(given: object, what: str) -> tuple[str, ...]:
