@@ -3,6 +3,7 @@
 import json
 import os
 import platform
+import re
 import shutil
 import subprocess
 from contextlib import ExitStack
@@ -14,14 +15,16 @@ from tests.live.joined import Machine
 
 from multipaxos.instruments.cli.processes import wait_until
 
-CAN_RUN = platform.machine() == "x86_64" and all(map(shutil.which, ("wine", "micromamba", "ld")))
+TOOLS = ("wine", "micromamba", "ld", "ss")
+CAN_RUN = platform.machine() == "x86_64" and all(map(shutil.which, TOOLS))
 pytestmark = [
     pytest.mark.live,
-    pytest.mark.skipif(not CAN_RUN, reason="it needs x86-64, wine, micromamba and ld"),
+    pytest.mark.skipif(not CAN_RUN, reason=f"it needs x86-64, and {', '.join(TOOLS)}"),
 ]
 
 WINE = ROOT / "tools/wine.sh"
 PATIENCE_SECONDS = 500
+DEMO_ATTEMPTS = 4
 REFUSED = ("valkey", "bench", "lock", "restore")
 EXIT_CODES = {
     "--version": 0,
@@ -79,10 +82,14 @@ class Program:
         )
         assert text in self.printed
 
+    def exit_code(self):
+        """Wait until it has ended, and return its exit code."""
+        self._reader.join(PATIENCE_SECONDS)
+        return self.process.wait(PATIENCE_SECONDS)
+
     def finish(self):
         """Wait until it has succeeded, and return what it has printed."""
-        self._reader.join(PATIENCE_SECONDS)
-        assert self.process.wait(PATIENCE_SECONDS) == 0, self.printed
+        assert self.exit_code() == 0, self.printed
         return self.printed
 
     def kill(self):
@@ -118,6 +125,20 @@ def windows(wine, tmp_path):  # noqa: ARG001
     (folder := tmp_path / "Zoë's Ω files").mkdir()
     with ExitStack() as stack:
         yield Windows(folder, stack)
+
+
+def has_wine_kept_the_port(printed):
+    """
+    Tell whether a server has *printed* that its port is taken, and only Wine itself has that port.
+
+    Wine 8 sometimes never closes the UDP socket of a process that was killed while it used it.
+    """
+    taken = re.search(r"cannot listen on UDP 127.0.0.1:(\d+)", " ".join(printed.split()))
+    if taken is None:
+        return False
+    command = ["ss", "--udp", "--all", "--numeric", "--processes", f"sport = :{taken[1]}"]
+    sockets = subprocess.check_output(command, text=True)
+    return {*re.findall(r'"(.+?)",pid', sockets)} in ({"wineserver"}, {"wineserver64"})
 
 
 def test_commands_work_or_say_which_systems_they_need(windows):
@@ -166,7 +187,12 @@ def test_the_example_agrees(windows):
 
 def test_the_demo_runs_to_its_end(windows):
     """It checks each of its steps, which use servers and a proxy."""
-    assert "proxy" in windows.start("-m", "multipaxos", "demo").finish()
+    for _ in range(DEMO_ATTEMPTS):
+        demo = windows.start("-m", "multipaxos", "demo")
+        if demo.exit_code() == 0 or not has_wine_kept_the_port(demo.printed):
+            break
+
+    assert "steps were verified" in demo.finish()
 
 
 def test_the_readme_s_program_runs_with_a_redis(windows):
