@@ -1,6 +1,8 @@
 """A port behind TLS: its own connections see nothing of it, and everybody else is told why not."""
 
+import gc
 import ssl
+import weakref
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -366,3 +368,24 @@ def test_a_client_may_leave_just_as_it_is_sent_away(
     port.clock.advance(0)
 
     assert not port.service.port.connections
+
+
+@pytest.mark.parametrize("last_bytes", [b"", b"this is no record of TLS"])
+@pytest.mark.parametrize("has_shaken_hands", [False, True])
+def test_a_closed_connection_is_freed_without_a_garbage_collection(
+    port: Port, context: ssl.SSLContext, last_bytes: bytes, has_shaken_hands: bool
+) -> None:
+    """OpenSSL's buffers are large, and the collector does not know their size."""
+    client = port.connect(context)
+    (connection,) = port.tls.protocols
+    openssl = weakref.ref(connection.getHandle())
+    if has_shaken_hands:
+        client.ask(request("PING"))
+
+    gc.disable()
+    try:
+        connection.dataReceived(b"\x16" + last_bytes)
+        client.leave()
+        assert openssl() is None
+    finally:
+        gc.enable()

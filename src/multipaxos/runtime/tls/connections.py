@@ -89,6 +89,14 @@ class _Connection(BufferingTLSTransport):
             self._handshake_timeout.cancel()
         super().connectionLost(reason)
 
+    @override
+    def _tlsShutdownFinished(self, reason: Failure | None) -> None:
+        if reason is not None:
+            # The traceback and Twisted's frames refer to each other. That cycle would keep the
+            # buffers of OpenSSL until the next garbage collection, which is rare in a server.
+            reason.cleanFailure()  # type: ignore[no-untyped-call]
+        super()._tlsShutdownFinished(reason)  # type: ignore[no-untyped-call]
+
     # Unlike a TCP transport, Twisted's TLS transport raises an exception if it is shut down after
     # its connection was lost. That happens if a client leaves just before it would be sent away.
 
