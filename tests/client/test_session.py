@@ -368,7 +368,24 @@ def test_a_slow_cluster_gets_more_time_in_each_round(scene: Scene) -> None:
     outcome = finish(scene.session.execute(("SET", "x"), deadline=began + 600))
 
     assert outcome == Chosen(link=1, result=True)
-    assert scene.clock.time - began == pytest.approx(3 * 2 + 3 * 4, abs=0.1)
+    assert scene.clock.time - began == pytest.approx(3 * 2 + 3 * 5, abs=0.1)
+
+
+def test_calls_stay_with_one_server_while_all_servers_are_slow(scene: Scene) -> None:
+    """Short calls still try each server, and so do all calls after a quick answer."""
+
+    def servers_tried(seconds: float) -> int:
+        for server in scene.cluster.servers.values():
+            server.asked.clear()
+            server.plans.append(HANG)
+        finish(scene.session.execute(("SET", "x"), deadline=scene.clock.time + seconds))
+        for server in scene.cluster.servers.values():
+            server.plans.clear()
+        return sum(bool(server.asked) for server in scene.cluster.servers.values())
+
+    assert [servers_tried(seconds) for seconds in (2, 5, 5, 5, 2)] == [3, 3, 1, 1, 3]
+    assert isinstance(scene.execute("SET", "x"), Chosen)
+    assert servers_tried(5) == 3
 
 
 @pytest.mark.parametrize("plan, done", [(LOSE, 1), (HANG, 0), (b"-UNKNOWN no idea\r\n", 0)])

@@ -31,6 +31,7 @@ from multipaxos.machines.pipelines import (
     PIPELINE_CHARACTERS_MAX,
     PIPELINE_COMMANDS_MAX,
     TOGETHER,
+    TRANSACTION,
 )
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import escapes, value_of
@@ -148,7 +149,7 @@ class Coalescer(ABC, Generic[C]):
         notice_fork()
         deadline = self._pool.seconds() + timeout_seconds
         if self._is_solitary() or not can_share(command):
-            return await self._execute_alone(command, deadline)
+            return await self.execute_alone(command, deadline)
         key = command[0].upper(), timeout_seconds
         with self._lock:
             group = self._groups.get(key) or self._groups.setdefault(key, Group(timeout_seconds))
@@ -160,12 +161,12 @@ class Coalescer(ABC, Generic[C]):
                 group.waiting.append(caller)
         if caller is None:
             try:
-                return await self._execute_alone(command, deadline)
+                return await self.execute_alone(command, deadline)
             finally:
                 self._end_request(group)
         answer = await self._wait(group, caller)
         if answer is None:
-            return await self._execute_alone(command, deadline)
+            return await self.execute_alone(command, deadline)
         if isinstance(answer, ClientError):
             # An exception holds the traceback of where it was raised, so each caller raises its own
             # copy.
@@ -176,8 +177,12 @@ class Coalescer(ABC, Generic[C]):
         """Tell whether the current thread must send all its calls without batching."""
         return False
 
-    def _execute_alone(self, command: Command, deadline: float) -> Awaitable[Outcome]:
-        return self._pool.run(ClientSession.execute, command, deadline=deadline)
+    def execute_alone(self, command: Command, deadline: float) -> Awaitable[Outcome]:
+        """Send *command* in a request of its own."""
+        is_urgent = renews_lease(command)
+        return self._pool.run(
+            ClientSession.execute, command, deadline=deadline, is_urgent=is_urgent
+        )
 
     @abstractmethod
     async def _wait(self, group: Group[C], caller: C) -> Answer:
@@ -191,6 +196,14 @@ class Coalescer(ABC, Generic[C]):
         *callers* are the calls that the request carried. Any that are still unanswered are told
         that their outcome is unknown (the answer ENDED).
         """
+
+
+def renews_lease(command: Command) -> bool:
+    """Tell whether *command* is a recipe's renewal, which must not wait for other calls."""
+    match command[-4:]:
+        case ("PEXPIRE", _, _, "GT"):
+            return command[0] == TRANSACTION
+    return False
 
 
 def can_share(command: Command) -> bool:

@@ -3,19 +3,27 @@ A pool of sessions, which lets one client have many requests in flight.
 
 A *session* (:class:`ClientSession`) has one connection, and makes one request at a time. Its
 *shell* is the object that does its I/O.
+
+A TLS handshake costs a server more than a write, and a request that times out loses its connection.
+If every call could connect, a slow server would get nothing but handshakes, and never recover. So
+a pool has a *budget* for new connections: a token bucket, which answered requests fill. While it
+is empty, calls share the connections that exist.
 """
 
 import threading
+from bisect import insort
+from collections import deque
 from collections.abc import Awaitable, Callable
+from copy import copy
 from dataclasses import dataclass, field
-from heapq import heappop, heappush
+from operator import attrgetter
 from random import Random
 from typing import Any, TypeVar
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
-from multipaxos.client.errors import ClosedError, NotReachableError
+from multipaxos.client.errors import ClientError, ClosedError, NotReachableError
 from multipaxos.client.master_route import MasterRoute
-from multipaxos.client.servers import Servers
+from multipaxos.client.servers import SLOW_ROUND_SECONDS, Servers
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import Shell
 from multipaxos.system.clock import boot_seconds
@@ -28,9 +36,13 @@ SESSIONS_MAX = 100
 The maximum number of sessions that a pool opens for requests. Each session has a connection, and by
 default macOS allows a process only 256 open files.
 """
+CONNECTION_COST = 20
+"""How many answered requests pay for one new connection."""
+BUDGET_MAX = 8 * CONNECTION_COST
+"""The budget of a new pool, and the most that a pool can save."""
 
 
-@dataclass(slots=True, order=True)
+@dataclass(slots=True)
 class _Waiter:
     """
     A call that waits for a free session.
@@ -40,10 +52,16 @@ class _Waiter:
     """
 
     deadline: float
-    event: Any = field(compare=False)
+    half_time: float
+    """
+    When half of its time is over. From then on, the call with the most time is served instead.
+
+    Otherwise each call of a long queue would be sent just before its timeout, and none answered.
+    """
+    event: Any
     """An event that is set when the call has been given a session, or the pool is closed."""
-    session: ClientSession | None = field(default=None, compare=False)
-    has_left: bool = field(default=False, compare=False)
+    session: ClientSession | None = None
+    has_left: bool = False
     """Whether the call has stopped waiting."""
 
 
@@ -72,8 +90,13 @@ class Pool:
     seconds: Callable[[], float] = boot_seconds
     sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
     """All the sessions that :meth:`run` uses for requests, whether busy or idle."""
-    waiters: list[_Waiter] = field(default_factory=list)
-    """The calls that wait for a session, as a heap."""
+    waiters: deque[_Waiter] = field(default_factory=deque)
+    """The calls that wait for a session, in the order of their deadlines."""
+    deadlines: WeakKeyDictionary[ClientSession, float] = field(default_factory=WeakKeyDictionary)
+    """The deadline of each busy session."""
+    budget: int = BUDGET_MAX
+    connect_error: NotReachableError | None = None
+    """Why the last call reached no server. The calls that wait in vain raise it too."""
     idle: list[ClientSession] = field(default_factory=list)
     """The sessions that have no request in flight, with the most recently used one last."""
     shells: WeakSet[Shell] = field(default_factory=WeakSet)
@@ -100,10 +123,17 @@ class Pool:
         calls may have been holding it. Sessions and their connections handle forks themselves.
         """
         self.lock = threading.RLock()
-        self.sessions, self.waiters = WeakSet(self.idle), []
+        self.sessions = WeakSet(self.idle)
+        self.waiters = deque()
+        self.deadlines = WeakKeyDictionary()
+        self.budget = BUDGET_MAX
 
     async def run(
-        self, work: Callable[..., Awaitable[A]], *arguments: object, deadline: float
+        self,
+        work: Callable[..., Awaitable[A]],
+        *arguments: object,
+        deadline: float,
+        is_urgent: bool = False,
     ) -> A:
         """
         Borrow a session, and call the function *work* with that session and *arguments*.
@@ -112,30 +142,57 @@ class Pool:
         always uses the same session. That keeps its requests in order: once the servers have
         applied a request, they skip any older request from the same session that arrives late.
 
-        Raises NotReachableError if all sessions stay busy until the *deadline*.
+        A call that *is urgent* may connect even if the budget is empty.
+
+        Raises NotReachableError if it gets no session by the *deadline*.
         """
         notice_fork()
         with self.lock:
-            session = self.idle.pop() if self.idle else None
-        session = session or await self._find_session(deadline)
+            session = self._take(deadline, may_connect=is_urgent or self._may_connect(deadline))
+        session = session or await self._wait_for_session(deadline)
         try:
             return await work(session, *arguments, deadline=deadline)
+        except NotReachableError as error:
+            self.connect_error = copy(error)  # Without the traceback, which refers to the call.
+            raise
         finally:
             # The session can be reused even after an exception. Its client name stays valid, no
             # matter how the last request ended (see ClientSession). And if a reply is still due on
             # its connection, the session drops that connection (see ClientSession.ask).
             self._release(session)
 
-    async def _find_session(self, deadline: float) -> ClientSession:
+    def _take(self, deadline: float, *, may_connect: bool) -> ClientSession | None:
+        """Return a session for a call with this *deadline*, or None if the call must wait."""
+        for session in reversed(self.idle):
+            if may_connect or not session.must_connect:
+                self.idle.remove(session)
+                break
+        else:
+            if not may_connect or len(self.sessions) >= SESSIONS_MAX:
+                return None
+            session = self.make()
+            self.sessions.add(session)
+        if session.must_connect:
+            self.budget = max(0, self.budget - CONNECTION_COST)
+        self.deadlines[session] = deadline
+        return session
+
+    def _may_connect(self, deadline: float) -> bool:
+        if self.budget >= CONNECTION_COST:
+            return True
+        # One call must always be able to try. And calls that have far more time are not worth
+        # waiting for, because they may stay at a silent server until after this deadline.
+        now = self.seconds()
+        return all(other - now > 2 * (deadline - now) for other in self.deadlines.values())
+
+    async def _wait_for_session(self, deadline: float) -> ClientSession:
         with self.lock:
-            if self.idle:
-                return self.idle.pop()
-            if len(self.sessions) < SESSIONS_MAX:
-                self.sessions.add(session := self.make())
+            if session := self._take(deadline, may_connect=self._may_connect(deadline)):
                 return session
             shell = next(iter(self.sessions)).shell
-            waiter = _Waiter(deadline, shell.new_event())
-            heappush(self.waiters, waiter)
+            half_time = (self.seconds() + deadline) / 2
+            waiter = _Waiter(deadline, half_time, shell.new_event())
+            insort(self.waiters, waiter, key=attrgetter("deadline"))
         try:
             if not self.is_closed:
                 await shell.wait(waiter.event, deadline - self.seconds())
@@ -145,11 +202,17 @@ class Pool:
             raise
         if (given := self._leave(waiter)) is not None:
             return given
+        raise self._why_no_session()
+
+    def _why_no_session(self) -> ClientError:
         if self.is_closed:
-            raise ClosedError("this client is closed")
-        raise NotReachableError(
-            f"all {SESSIONS_MAX} connections of this client were busy with other calls"
-        )
+            return ClosedError("this client is closed")
+        if error := self.connect_error:
+            return copy(error)
+        reason = "this client's earlier calls were not answered in time"
+        if len(self.deadlines) >= SESSIONS_MAX:
+            reason = f"all {SESSIONS_MAX} connections of this client were busy with other calls"
+        return NotReachableError("; ".join(filter(None, (self.servers.explain(), reason))))
 
     def _leave(self, waiter: _Waiter) -> ClientSession | None:
         with self.lock:
@@ -158,12 +221,29 @@ class Pool:
 
     def _release(self, session: ClientSession) -> None:
         with self.lock:
-            while self.waiters:
-                if not (waiter := heappop(self.waiters)).has_left:
-                    waiter.session = session
-                    waiter.event.set()
-                    return
+            if session.server is not None:
+                self.budget = min(self.budget + 1, BUDGET_MAX)
+                self.connect_error = None
+            self.deadlines.pop(session, None)
             self.idle.append(session)
+            self._serve_waiters()
+
+    def _serve_waiters(self) -> None:
+        while self.waiters:
+            first = self.waiters[0]
+            is_overloaded = not first.has_left and self.seconds() > first.half_time
+            place = -1 if is_overloaded else 0
+            waiter = self.waiters[place]
+            if not waiter.has_left:
+                # A slow server would finish the handshake only after a late call has given up.
+                last_chance = max(waiter.half_time, waiter.deadline - SLOW_ROUND_SECONDS)
+                is_too_late = self.seconds() > last_chance
+                may_connect = not is_too_late and self._may_connect(waiter.deadline)
+                waiter.session = self._take(waiter.deadline, may_connect=may_connect)
+                if waiter.session is None:
+                    return
+                waiter.event.set()
+            del self.waiters[place]
 
     def make(self) -> ClientSession:
         """Return a new session that is closed when this pool is."""
@@ -214,6 +294,6 @@ class Pool:
             self.is_closed = True
             shells = tuple(self.shells)
             while self.waiters:
-                heappop(self.waiters).event.set()
+                self.waiters.pop().event.set()
         for shell in shells:
             shell.close()

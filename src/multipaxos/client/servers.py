@@ -31,6 +31,16 @@ A server that hangs, or whose host is gone, does not close its connections, so t
 timeout. This value is about the time that the other servers need to take over. Resending the
 request to another server is harmless, because the servers recognize a retry by its request id.
 """
+SLOW_ROUND_SECONDS = 2.5
+"""
+If a round of attempts fails and has taken this long, the servers count as slow.
+
+A call with less time than this, such as the renewal of a short lease, still tries each server.
+"""
+SLOW_PATIENCE_SECONDS = 5.0
+"""How long to wait for each server while the servers count as slow."""
+QUICK_ANSWER_SECONDS = 0.3
+"""After an answer within this time, the servers no longer count as slow."""
 
 ID_LENGTH_MAX, NAME_LENGTH_MAX = 40, 23
 """The maximum lengths of a client id and a client name. An id is a name plus a random suffix."""
@@ -127,6 +137,12 @@ class Servers:
         """When to ask a server for the members again."""
         self.preferred = self.given[0] if self.given else None
         """The server to try first. It stays the same until it fails."""
+        self.are_slow = False
+        """
+        Whether the servers seem to be overloaded, all of them.
+
+        A call then stays with its server. Changing servers would only add a handshake to the load.
+        """
         self.explain: Callable[[], str] = str
         """Returns what else is known about an outage, for the error of a call; often nothing."""
 
@@ -247,6 +263,11 @@ class Attempts:
     """The number of pauses so far."""
     gave_up: bool = False
     """Whether the attempts were stopped because the next pause would end after the deadline."""
+    _began_at: float = field(init=False)
+    _round_began_at: float = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._began_at = self._round_began_at = self.seconds()
 
     @property
     def is_over(self) -> bool:
@@ -258,8 +279,8 @@ class Attempts:
         Return the server to try, and the deadline for that attempt.
 
         *connected* is the server to which a connection is already open, if any; it is tried first.
-        Each untried server gets at most an equal share of the remaining time, so that a silent
-        server leaves time for the others.
+        Each untried server gets an equal share of the time, so that a silent
+        server leaves time for the others, unless all servers are slow.
         """
         untried = self.servers.endpoints
         if self.tried or connected not in untried:
@@ -270,7 +291,20 @@ class Attempts:
         server = connected if connected in untried else untried[0]
         assert server is not None, "an untried server exists"
         now = self.seconds()
-        return server, now + min(self.patience, (self.deadline - now) / len(untried))
+        total_seconds = self.deadline - self._began_at
+        if self.servers.are_slow and total_seconds >= SLOW_ROUND_SECONDS:
+            seconds = max(self.patience, SLOW_PATIENCE_SECONDS)
+        else:
+            share = (self.deadline - now) / len(untried)
+            # Ever shorter attempts would each cost a slow server a handshake, and all fail.
+            first_share = total_seconds / len(self.servers.endpoints)
+            seconds = min(self.patience, max(share, first_share))
+        return server, min(now + seconds, self.deadline)
+
+    def succeeded(self) -> None:
+        """Record that the request was answered."""
+        if self.servers.are_slow and self.seconds() - self._began_at < QUICK_ANSWER_SECONDS:
+            self.servers.are_slow = False
 
     async def failed(self, server: Endpoint) -> None:
         """Do not try *server* again in this round; pause when all have failed."""
@@ -279,7 +313,10 @@ class Attempts:
         if self.tried.issuperset(self.servers.endpoints):
             self.tried.clear()
             self.patience *= 2
+            if self.seconds() - self._round_began_at >= SLOW_ROUND_SECONDS:
+                self.servers.are_slow = True
             await self.rest()
+            self._round_began_at = self.seconds()
 
     async def rest(self) -> None:
         """Wait a random time, longer each time, so that clients do not retry in step."""

@@ -131,6 +131,16 @@ class ClientSession:
         self.name, self.sequence, self.server = new_name(self.name), 0, None
         self.rng = Random()
 
+    @property
+    def master(self) -> Endpoint | None:
+        """The master's address, if it is known and worth a new connection."""
+        return None if self.servers.are_slow else self.route.target
+
+    @property
+    def must_connect(self) -> bool:
+        """Whether the next request is known to need a new connection."""
+        return self.server is None or self.master not in (None, self.server)
+
     # -- with retries, until a deadline ------------------------------------------------------------
 
     async def meet(self, *, deadline: float) -> Endpoint:
@@ -150,7 +160,7 @@ class ClientSession:
         request: Request | None = None
         is_in_bytes = has_bytes(command)
         self.uses_bytes |= is_in_bytes
-        await self._move_to(self.route.target, deadline)
+        await self._move_to(self.master, deadline)
         state = RequestState(self.servers.explain)
         attempts = self._attempts(deadline)
         attempts.patience += sum(map(len, command)) / SLOWEST_BYTES_A_SECOND
@@ -175,6 +185,7 @@ class ClientSession:
                     state.unanswered(server, str(error))
                 else:
                     if outcome := state.judge(server, reply, is_in_bytes=is_in_bytes):
+                        attempts.succeeded()
                         return self._noted(server, outcome)
                     await self._follow_advice(server, code_in(reply), attempts, share)
             except ClientError as error:

@@ -1,0 +1,163 @@
+"""A store does not answer an overload with more connections."""
+
+import asyncio
+from contextlib import suppress
+from itertools import count
+from random import Random
+
+import pytest
+from tests.atomic.world import now, run
+from tests.client.cluster import THREE, FakeCluster, FakeConnection
+
+from multipaxos import AsyncValue, ClientError, NotReachableError
+from multipaxos.client.asynchronous import AsyncShell
+from multipaxos.client.pool import Pool
+from multipaxos.client.servers import Servers
+from multipaxos.machines.dictionary import Dictionary
+
+HANDSHAKE_SECONDS = 0.07
+REQUEST_SECONDS = 0.01
+
+
+@pytest.fixture(autouse=True)
+def _seeded_sessions(monkeypatch):
+    seeds = count()
+    monkeypatch.setattr("multipaxos.client.pool.Random", lambda: Random(next(seeds)))
+
+
+class SlowCluster(FakeCluster):
+    """Each server works in the order of arrival, even for a client that has left."""
+
+    def __init__(self):
+        super().__init__(machine=Dictionary(), sessions_max=10_000)
+        self.busy_until = dict.fromkeys(THREE, 0)
+        self.handshakes = 0
+
+    async def work(self, server, seconds, patience):
+        """Wait until *server* has spent *seconds* on the caller."""
+        self.busy_until[server] = max(now(), self.busy_until[server]) + seconds
+        async with asyncio.timeout(patience):
+            await asyncio.sleep(self.busy_until[server] - now())
+
+    def store(self):
+        """Return a new client."""
+        pool = Pool(
+            name="store",
+            servers=Servers(THREE),
+            password=None,
+            make_shell=lambda: SlowShell(self),
+            seconds=now,
+        )
+        return AsyncValue(pool, timeout_seconds=5)
+
+
+class SlowShell(AsyncShell):
+    """A connection to a slow cluster, in virtual time."""
+
+    def __init__(self, cluster):
+        super().__init__(None)
+        self.cluster = cluster
+        self.seconds = now
+
+    def is_open(self):
+        """No server closes a connection."""
+        return self._connection is not None
+
+    def after_fork(self):
+        """There is no socket."""
+
+    async def _dial(self, server, seconds):
+        if self.cluster.servers[server].is_down:
+            raise ConnectionRefusedError(111, "Connection refused")
+        self.cluster.handshakes += 1
+        await self.cluster.work(server, HANDSHAKE_SECONDS, seconds)
+        return FakeConnection(self.cluster.servers[server])
+
+    async def _write(self, connection, request, _seconds):
+        connection.feed(request)
+
+    async def _read(self, connection, seconds):
+        await self.cluster.work(connection.server.endpoint, REQUEST_SECONDS, seconds)
+        reply = bytes(connection.output)
+        connection.output.clear()
+        return reply
+
+    def _hang_up(self, _connection):
+        pass
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("processes, callers", [(4, 100), (40, 3)])
+def test_a_slow_cluster_serves_a_crowd_and_recovers(processes, callers):
+    """A call with its own timeout shares no request, like a transaction."""
+    answered_at = []
+
+    async def keep_writing(store):
+        while now() < 60:
+            with suppress(ClientError):
+                await store.set("k", "v", timeout_seconds=5)
+                answered_at.append(now())
+
+    async def main():
+        cluster = SlowCluster()
+        cluster.servers[THREE[-1]].is_down = True
+        stores = [cluster.store() for _ in range(processes)]
+
+        await asyncio.gather(*map(keep_writing, stores * callers))
+
+        assert sum(at > 50 for at in answered_at) > 0.5 * 10 / REQUEST_SECONDS
+        assert all(await asyncio.gather(*(store.set("k", "v") for store in stores)))
+
+    run(main())
+
+
+def test_a_burst_of_calls_shares_a_few_connections():
+    """A connection for each call would take longer than all the calls."""
+
+    async def main():
+        cluster = SlowCluster()
+        store = cluster.store()
+
+        await asyncio.gather(*(store.increment("n", timeout_seconds=5) for _ in range(100)))
+
+        assert await store.get("n") == "100"
+        assert cluster.handshakes <= 13
+
+    run(main())
+
+
+def test_the_calls_that_wait_through_an_outage_name_its_cause():
+    """Afterwards, the store connects although its budget is empty."""
+
+    async def main():
+        cluster = SlowCluster()
+        store = cluster.store()
+        for server in cluster.servers.values():
+            server.is_down = True
+
+        async def fail(delay):
+            await asyncio.sleep(delay)
+            with pytest.raises(NotReachableError, match="Connection refused"):
+                await store.get("k", timeout_seconds=5)
+
+        await asyncio.gather(*(fail(number / 100) for number in range(30)))
+        cluster.servers[THREE[0]].is_down = False
+        assert await store.set("k", "v")
+
+    run(main())
+
+
+def test_a_short_call_does_not_wait_for_long_calls_at_a_silent_server():
+    """The long calls have used up the budget."""
+
+    async def main():
+        cluster = SlowCluster()
+        cluster.busy_until[THREE[0]] = 1000
+        store = cluster.store()
+        crowd = asyncio.gather(*(store.get("k", timeout_seconds=60) for _ in range(20)))
+        await asyncio.sleep(0.1)
+
+        assert await store.set("k", "v", timeout_seconds=1)
+        await crowd
+
+    run(main())
