@@ -1,5 +1,6 @@
 """A store sends its commands to the master, if it was given that address and can reach it."""
 
+import pytest
 from tests.client.cluster import A, B, C, FakeClock, FakeCluster, VirtualShell
 
 from multipaxos.client.master_route import MOVE_SECONDS_MAX, MasterRoute
@@ -7,6 +8,7 @@ from multipaxos.client.pool import Pool
 from multipaxos.client.servers import Endpoint, Servers
 from multipaxos.client.value import connect_pool
 from multipaxos.machines.dictionary import Dictionary
+from multipaxos.machines.keyspace.lock_records import bell_key
 
 
 class Scene:
@@ -71,3 +73,19 @@ def test_a_silent_master_is_tried_briefly_and_ever_less_often() -> None:
     assert [*filter(None, scene.waits)] == [MOVE_SECONDS_MAX] * 5
     scene.cluster.servers[C].is_hung = False
     assert scene.write_for(100) == [C]
+
+
+@pytest.mark.parametrize("key, expected", [(bell_key("lock", "me"), C), ("other", A)])
+def test_only_the_waiter_for_a_lock_watches_at_the_master(key: str, expected: Endpoint) -> None:
+    """It moves there once it knows the master, and leaves a master that fails."""
+    scene = Scene(A, B, C)
+    watch = scene.store.watch(key, from_link=1)
+
+    def source_after(seconds: int) -> Endpoint:
+        scene.clock.plan(seconds, lambda: scene.cluster.someone_does("INCR", key))
+        assert watch.next(seconds + 2) is not None
+        return watch._subscription.stream.watching.source  # noqa: SLF001 - its server
+
+    assert source_after(3) == expected
+    scene.cluster.servers[C].is_down = True
+    assert source_after(3) == A

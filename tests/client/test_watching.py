@@ -494,3 +494,14 @@ def test_a_watch_survives_the_loss_of_its_only_known_server() -> None:
 
     assert scene.next() == _change(1, "x")
     assert scene.watching.source in {B, C}
+
+
+def test_a_source_that_advances_is_rarely_compared_with_others(scene: Scene) -> None:
+    """Each comparison takes a new connection."""
+    for second in range(1, 41):
+        scene.clock.plan(second, partial(scene.set, str(second)))
+
+    for _ in range(40):
+        scene.next()
+
+    assert len(scene.scouting.opened) == 2

@@ -38,6 +38,7 @@ from multipaxos.client.wire import (
     text_or_none,
 )
 from multipaxos.configuration.limits import END_OF_LINK
+from multipaxos.machines.keyspace.lock_records import BELL
 from multipaxos.machines.state_machine import Failure
 
 SUBSCRIBE_SECONDS_MAX = 2.0
@@ -51,6 +52,8 @@ cut off from the cluster, and switches servers.
 """
 SCOUT_SECONDS = 2.0
 """The interval at which an idle watch asks another server whether it is ahead of the source."""
+ADVANCING_SCOUT_SECONDS = 15.0
+"""The same interval while the source advances. It is not cut off then, and can only be slow."""
 SCOUT_SECONDS_MAX = 0.5
 """The timeout for asking another server whether it is ahead. The watch is held up meanwhile."""
 GAP_SECONDS_MAX = 3.0
@@ -188,7 +191,7 @@ class Watching:
         self._scout = scout
         self._target = target
         session.uses_bytes = target.is_in_bytes
-        self._candidate = session.servers.from_preferred()[0]
+        self._candidate = self._wanted_master() or session.servers.from_preferred()[0]
         """The server to try next as a source."""
         self._scouted = self._candidate
         """The server that was last asked whether it is ahead of the source."""
@@ -203,8 +206,12 @@ class Watching:
         """The time at which *_goal* was set."""
         self._silence_seconds = 0.0
         """How long the watch has waited since the source's last message."""
-        self._scout_at = 0.0
-        """The next time to ask another server whether it is ahead of the source."""
+        self._scouted_at = 0.0
+        """When another server was last asked whether it is ahead of the source."""
+        self._advanced_at = -inf
+        """When the source last reported a new link."""
+        self._source_link = inf
+        """The link that the source has last reported."""
         self._until = inf
         """The deadline of the current call of :meth:`next_change`."""
 
@@ -223,6 +230,16 @@ class Watching:
             if change is not None:
                 return change
         return None
+
+    def _wanted_master(self) -> Endpoint | None:
+        """
+        Return the master's address, if this watch waits for the hand-over of a lock.
+
+        A follower learns of a write with the next write, or else after a delay. The next write of a
+        busy lock comes from the waiter itself, so every hand-over would take that delay.
+        """
+        is_for_lock = BELL in (self._target.key or "")
+        return self._session.master if is_for_lock else None
 
     def _has_time(self) -> bool:
         return self._session.seconds() < self._until
@@ -288,7 +305,12 @@ class Watching:
         now = self._session.seconds()
         newest = self._session.progress
         newest.hear(link, self.source)
-        if link >= self._goal:
+        if link > self._source_link:
+            self._advanced_at = now
+        self._source_link = link
+        if (master := self._wanted_master()) not in (None, self.source):
+            self._leave(master)
+        elif link >= self._goal:
             self._goal, self._goal_since = newest.link, now
         elif now - self._goal_since > BEHIND_SECONDS_MAX:
             self._leave(newest.server)
@@ -296,13 +318,15 @@ class Watching:
     async def _ask_another_server(self) -> None:
         now = self._session.seconds()
         servers = self._session.servers
-        if self.source is None or now < self._scout_at:
+        is_advancing = now < self._advanced_at + SCOUT_SECONDS
+        interval = ADVANCING_SCOUT_SECONDS if is_advancing else SCOUT_SECONDS
+        if self.source is None or now < self._scouted_at + interval:
             return
         # With only one known server there is no other to ask. But go on when the member list is due
         # to be refreshed, because that may reveal new servers.
         if len(servers.endpoints) == 1 and now < servers.learn_at:
             return
-        self._scout_at = now + SCOUT_SECONDS
+        self._scouted_at = now
         self._scouted = servers.after(self._scouted)
         if self._scouted == self.source:
             self._scouted = servers.after(self._scouted)
@@ -332,6 +356,8 @@ class Watching:
             if has_all:
                 self._begin(server)
                 return None
+            if has_all is None and self._has_time():
+                session.route.failed(server, session.seconds())
             if has_all is False:
                 lacking.setdefault(server, session.seconds())
                 change = (await self._skip()) if self._is_hopeless(lacking) else None
@@ -346,7 +372,7 @@ class Watching:
         now = self._session.seconds()
         self.source, self._silence_seconds, self._strangers = source, 0.0, {}
         self._goal, self._goal_since = 0, now
-        self._scout_at = now + SCOUT_SECONDS
+        self._scouted_at = now
 
     def _is_hopeless(self, lacking: Mapping[Endpoint, float]) -> bool:
         """

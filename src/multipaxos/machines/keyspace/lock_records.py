@@ -36,6 +36,8 @@ The separator in the name of an heir: a waiter to which the lock can be handed d
 The part before the separator identifies the key that the heir watches to learn of the hand-over.
 The part after it is the heir's own id.
 """
+BELL = "#bell/"
+"""The middle part of the key that a waiter watches to learn that it was handed the lock."""
 COUNTER = "#token"
 """
 The suffix of the key in which some locks keep a counter for their fencing tokens.
@@ -43,11 +45,13 @@ The suffix of the key in which some locks keep a counter for their fencing token
 A lock with such a counter is never handed straight to a waiter. A hand-over would bypass the
 counter, because the new owner would use the position in the replicated log as its token.
 """
+SCHEDULE_RECORD = "#last"
+"""The suffix of the key in which the holder of a schedule's lock records its run."""
 
 
 def bell_key(key: str, heir: str) -> str:
     """Return the key that the waiter *heir* watches to learn that it was handed the lock *key*."""
-    return f"{key}#bell/{heir.partition(HEIR)[0]}"
+    return f"{key}{BELL}{heir.partition(HEIR)[0]}"
 
 
 def held_text(holder: str, *, since: int, hold_id: str) -> str:
