@@ -91,11 +91,11 @@ def test_a_call_claims_the_contested_key_after_three_losses_and_all_keys_after_s
 
         await store.atomic(lambda: counts.update(n=len(counts.get_many("n", "quiet"))))()
 
-        assert kinds(store) == "rwrwrwl" + "crwdl" * 4 + "crw"
+        assert kinds(store) == "rwrwrw" + "crwd" * 2 + "l" + "crwd" * 2 + "crw"
         few, every = {claim_on("n")}, {claim_on("n"), claim_on("quiet")}
         assert [{*each} for each in claims(store)] == [few] * 3 + [every] * 2
         assert claims(store)[0][claim_on("n")] in (108, 109)
-        assert store.requests[7][0] - store.requests[6][0] == pytest.approx(0.006)
+        assert store.requests[6][0] - store.requests[5][0] == pytest.approx(0.006)
         assert await store.keys() == ["n", "quiet"]
 
     run(main())
@@ -103,7 +103,7 @@ def test_a_call_claims_the_contested_key_after_three_losses_and_all_keys_after_s
 
 @pytest.mark.parametrize(
     "hop, timeout, sent, milliseconds",
-    [(0.03, 60, "rwrwlcrw", 340), (0.02, 60, "rwrwrw", None), (0.1, 1.7, "rwrwlcrw", 850)],
+    [(0.03, 60, "rwrwcrw", 340), (0.02, 60, "rwrwrw", None), (0.1, 1.7, "rwrwcrw", 850)],
 )
 def test_a_slow_call_claims_sooner(
     hop: float, timeout: float, sent: str, milliseconds: int | None
@@ -262,10 +262,11 @@ def test_a_call_that_may_not_look_at_claims_goes_on() -> None:
     """Its user has no right to their keys."""
 
     async def main() -> None:
-        rival = rival_of(store := slow_store(), wins=3)
+        rival = rival_of(store := slow_store(), wins=5)
         store.fate_of = lambda words: Fate.REFUSED if "PTTL" in str(words) else rival(words)
 
-        assert await adder(store)("n") == 301
+        assert await adder(store)("n") == 501
+        assert "l" in kinds(store)
 
     run(main())
 
@@ -469,5 +470,46 @@ def test_a_batch_is_not_committed_if_one_of_its_calls_has_timed_out() -> None:
 
         assert (type(first), second) == (RefusedError, None)
         assert await store.get("n") == "10"
+
+    run(main())
+
+
+@pytest.mark.slow
+def test_a_crowd_of_processes_wastes_few_requests_on_one_key() -> None:
+    """No call runs out of time."""
+
+    async def keep_adding(store: Store) -> None:
+        store.hop_seconds = lambda: 0.004
+        while now() < 8:
+            await adder(store)("n")
+
+    async def main() -> None:
+        cluster = Store().cluster
+        stores = [Store(cluster, seed) for seed in range(40)]
+
+        await asyncio.gather(*map(keep_adding, stores))
+
+        additions = int(await stores[0].get("n"))
+        assert sum(len(store.requests) for store in stores) < 15 * additions
+
+    run(main())
+
+
+def test_a_long_pause_does_not_hold_up_calls_with_other_keys() -> None:
+    """They share the store's worker."""
+
+    async def main() -> None:
+        add = adder(store := slow_store(0.01))
+        store.cluster.someone_does(*requests.claim([claim_on("n")], 60))
+        store.fate_of = rival_of(store, wins=3)
+        pausing = asyncio.create_task(add("n"))
+        while "c" not in kinds(store):  # noqa: ASYNC110 - the time is virtual
+            await asyncio.sleep(0.01)
+        began = now()
+
+        await add("other")
+
+        assert now() - began < 0.2
+        assert not pausing.done()
 
     run(main())

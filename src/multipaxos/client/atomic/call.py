@@ -24,6 +24,8 @@ SECONDS_TO_CLAIM = 0.2
 """A slow call claims them sooner, once it has lost this much time."""
 LOSSES_TO_CLAIM_ALL = 6
 """After this many lost races, it claims all keys that it reads."""
+FAILURES_PER_CHECK = 5
+"""While others change its keys, a call looks for false claims once in this many failures."""
 
 
 def copier_of(arguments: list[Any]) -> Callable[[Run], list[Any]]:
@@ -77,6 +79,7 @@ class Call:
     arguments: Callable[[Run], list[Any]]
     """Returns the arguments for a run. The last ones are passed by their *keywords*."""
     keywords: tuple[str, ...]
+    timeout_seconds: float
     deadline: float
     commit_by: float
     """No commit is sent after this time, since its outcome would probably be unknown."""
@@ -92,6 +95,8 @@ class Call:
     runs: int = 0
     losses: int = 0
     """How many of its runs were in vain because of other writers."""
+    failed_claims: int = 0
+    """How often another caller has had a claim that it wanted."""
     contested: set[str] = field(default_factory=set)
     """The keys that have changed between two of its runs."""
     attempt_seconds: float = 0.0
@@ -153,6 +158,13 @@ class Call:
         if not (self.contested and (is_late or self.losses >= LOSSES_TO_CLAIM)):
             return set()
         return self.contested if self.losses < LOSSES_TO_CLAIM_ALL else {*self.keys}
+
+    @property
+    def suspects_false_claim(self) -> bool:
+        """Whether it is worth a request to check that the claims in its way are real."""
+        if not self.contested:
+            return self.losses >= LOSSES_TO_CLAIM
+        return (self.losses + self.failed_claims) % FAILURES_PER_CHECK == 0
 
     def finish(self, error: BaseException | None = None) -> None:
         """End the call with *error*, or else with the outcome of its last run."""

@@ -12,7 +12,7 @@ from typing import Any
 
 from multipaxos.chain.outcomes import Chosen
 from multipaxos.client.atomic import requests
-from multipaxos.client.atomic.call import LOSSES_TO_CLAIM, NOT_PLAIN, Call, copier_of
+from multipaxos.client.atomic.call import NOT_PLAIN, Call, copier_of
 from multipaxos.client.atomic.run import Run, Snapshot, Texts, Write, current_run
 from multipaxos.client.calls import SECONDS_MIN, result_of
 from multipaxos.client.errors import (
@@ -35,6 +35,10 @@ PAUSE_ATTEMPTS, PAUSE_SECONDS_MAX = 8, 0.1
 After a lost race, a caller pauses for up to this many times as long as its attempt has taken. The
 winner goes on undisturbed meanwhile.
 """
+BACKOFF_ATTEMPTS = 48
+"""A failed claim shows a crowd, so the caller then pauses for up to this many attempts."""
+BACKOFF_SHARE_MAX = 0.4
+"""The longest pause after a failed claim, as a part of the timeout."""
 OUTAGE_PAUSE_SECONDS = 0.05
 CLAIM_SECONDS_MIN = 0.1
 """A claim lasts this long, plus twice the time of the last attempt."""
@@ -105,6 +109,7 @@ class Runner(ABC):
             function=function,
             arguments=copier_of([*arguments, *options.values()]),
             keywords=tuple(options),
+            timeout_seconds=seconds,
             deadline=deadline,
             commit_by=deadline - COMMIT_SHARE * seconds,
         )
@@ -137,7 +142,10 @@ class Runner(ABC):
     async def _claim_and_attempt(self, calls: Sequence[Call]) -> None:
         send = partial(self._send, max(call.deadline for call in calls))
         claims = await self._claim(calls, send)
-        if claims is not None:
+        if claims is None:
+            for call in calls:
+                call.failed_claims += 1
+        else:
             began, is_committed = self._now(), False
             batch = await self._prepare(calls, send)
             # A call may have run out of time during the runs, and later ones may rest on it.
@@ -154,17 +162,36 @@ class Runner(ABC):
 
     async def _pause(self, calls: Sequence[Call], send: requests.Send) -> None:
         """Wait after a lost race, and check that the claims in the way of *calls* are real."""
-        losers = [call for call in calls if call.keys_to_claim or call.losses >= LOSSES_TO_CLAIM]
-        keys = {write.key for call in losers for write in call.writes}
-        if keys := keys.union(*(call.keys_to_claim for call in losers)):
+        if any(call.suspects_false_claim for call in calls):
+            await self._find_false_claims(calls, send)
+        await self._back_off(calls, self._pause_seconds(calls))
+
+    def _pause_seconds(self, calls: Sequence[Call]) -> float:
+        attempt_seconds = min(max(call.attempt_seconds for call in calls), PAUSE_SECONDS_MAX)
+        if any(call.failed_claims for call in calls):
+            oldest = min(calls, key=lambda call: call.deadline)
+            longest = BACKOFF_SHARE_MAX * oldest.timeout_seconds
+            backoff = min(BACKOFF_ATTEMPTS * attempt_seconds, longest)
+            # New calls stand back and old calls try often, so they finish roughly in order.
+            share_left = (oldest.deadline - self._now()) / oldest.timeout_seconds
+            backoff *= max(0, share_left) ** 4
+            return self._rng.uniform(backoff / 2, backoff + attempt_seconds)
+        if any(call.keys_to_claim for call in calls):
+            # Whoever claims next has waited long enough.
+            return self._rng.uniform(0, attempt_seconds)
+        return self._rng.uniform(0, min(PAUSE_ATTEMPTS * attempt_seconds, PAUSE_SECONDS_MAX))
+
+    async def _back_off(self, calls: Sequence[Call], seconds: float) -> None:  # noqa: ARG002 - for the subclass
+        """Let *calls* wait for *seconds* before their next attempt."""
+        await self._sleep(seconds)
+
+    async def _find_false_claims(self, calls: Sequence[Call], send: requests.Send) -> None:
+        keys = {write.key for call in calls for write in call.writes}
+        if keys := keys.union(*(call.keys_to_claim for call in calls)):
             with suppress(RefusedError, CommandError):  # The user may lack the right to look.
                 found = await requests.false_claims(send, sorted(keys))
-                for call in losers:
+                for call in calls:
                     call.false_claims = found
-        seconds = max(call.attempt_seconds for call in calls)
-        # Whoever claims next has waited long enough.
-        seconds *= 1 if any(call.keys_to_claim for call in calls) else PAUSE_ATTEMPTS
-        await self._sleep(self._rng.uniform(0, min(seconds, PAUSE_SECONDS_MAX)))
 
     async def _claim(self, calls: Sequence[Call], send: requests.Send) -> set[str] | None:
         """Take and return the claims that *calls* need; None if another caller has one of them."""

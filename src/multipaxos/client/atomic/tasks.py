@@ -1,7 +1,7 @@
 """Atomic functions of an asyncio store. The waiting calls share each read and each commit."""
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from functools import WRAPPER_ASSIGNMENTS, partial, update_wrapper, wraps
 from itertools import islice
 from types import MethodType
@@ -14,6 +14,8 @@ from multipaxos.client.atomic.runner import Runner
 
 CALLS_MAX = 128
 """The most calls in one commit. Their runs block the event loop, and a lost race repeats them."""
+HOLD_UP_SECONDS_MAX = 0.1
+"""The longest time for which the pause of some calls holds up the worker's other calls."""
 
 _FUNCTION_ATTRIBUTES = "__code__", "__defaults__", "__kwdefaults__"
 
@@ -118,6 +120,15 @@ class TaskRunner(Runner):
         """Let the callers that still wait start another worker, as after a cancellation."""
         for call in self._calls:
             call.wake()
+
+    @override
+    async def _back_off(self, calls: Sequence[Call], seconds: float) -> None:
+        pausing = set(calls)
+        while seconds > 0:
+            await self._sleep(min(seconds, HOLD_UP_SECONDS_MAX))
+            seconds -= HOLD_UP_SECONDS_MAX
+            if any(call not in pausing and not call.is_done for call in self._calls):
+                return
 
     @override
     async def _sleep(self, seconds: float) -> None:
