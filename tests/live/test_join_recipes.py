@@ -241,3 +241,69 @@ began.wait()
 """
 
     assert "left: []" in machine.start("-c", BEGIN + program, TMPDIR=str(machine.folder)).finish()
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        "start(); atexit.register(at_exit); runs.acquire()",
+        "start(); atexit.register(in_thread, at_exit); runs.acquire()",
+        "start(); threading.Thread(target=live_on).start()",
+    ],
+)
+def test_a_process_begins_runs_until_its_atexit_handlers_begin(machine, end):
+    """Nobody has stopped the schedule, and the program's handler runs before any of ours."""
+    program = """
+import atexit, threading
+schedule = Schedule(join(timeout_seconds=100), key="job", every_seconds=0.05)
+runs = threading.Semaphore(0)
+
+def start():
+    global shift
+    schedule.start(lambda due, token: runs.release())
+    shift = schedule._shift
+
+def live_on():
+    threading.main_thread().join()
+    for _ in range(3):
+        runs.acquire()
+    atexit.register(at_exit)
+
+def in_thread(work):
+    try:
+        (thread := threading.Thread(target=work)).start()
+        thread.join()
+    except RuntimeError:
+        work()
+
+def at_exit():
+    shift.ended.wait()
+    print("no more runs")
+"""
+
+    running = machine.start("-c", BEGIN + program + end, peers=alone(machine))
+
+    assert "no more runs" in running.finish()
+
+
+def test_schedules_share_one_reading_of_the_servers_clocks(machine):
+    """Each reading takes new connections."""
+    program = """
+import threading
+from multipaxos.client import servers_clock
+servers_clock.FRESH_SECONDS = 1000
+store, offset, readings = join(timeout_seconds=100), servers_clock._offset, []
+
+async def counted(session):
+    readings.append(await offset(session))
+    return readings[-1]
+
+servers_clock._offset = counted
+everybody = threading.Barrier(21)
+for key in range(20):
+    Schedule(store, key=str(key), every_seconds=1).start(lambda due, token: everybody.wait())
+everybody.wait()
+print("readings:", len(readings), "in all")
+"""
+
+    assert "readings: 1 in" in machine.start("-c", BEGIN + program, peers=alone(machine)).finish()

@@ -1,16 +1,19 @@
 """A schedule under kills, partitions and wrong clocks, in virtual time."""
 
+import json
 import re
 from collections import Counter
 from dataclasses import dataclass
 from datetime import datetime
+from functools import partial, wraps
 from itertools import pairwise
 from math import inf
 from random import Random
 
 import pytest
+from tests.recipes.test_limits import fill
 
-from multipaxos.recipes import AsyncSchedule
+from multipaxos.recipes import AsyncLock, AsyncSchedule, AsyncSession
 from multipaxos.recipes.due_times import DueTimes
 
 YEAR = 365 * 86400
@@ -56,6 +59,11 @@ class Process:
 def dues(runs):
     """Return the due time of each run."""
     return [run.due for run in runs]
+
+
+def record(stage):
+    """Return what the schedule has stored."""
+    return json.loads(stage.call("GET", "job#last"))
 
 
 def wait_until(stage, time):
@@ -116,8 +124,17 @@ def test_a_job_that_raises_has_ended(stage, caplog):
     wait_until(stage, 25)
 
     assert (dues(runs), caplog.text.count("SystemExit: no paper")) == ([10, 20], 2)
-    stored = '{"due":20000,"name":"program-1","attempt":1,"outcome":"raised"}'
-    assert stage.call("GET", "job#last") == stored
+    assert record(stage) == {
+        "due": 20000,
+        "name": "program-1",
+        "attempt": 1,
+        "outcome": "raised",
+        "timetable": {"zone": "UTC", "every_seconds": 10},
+        "next_due": 30000,
+        "began": pytest.approx(20000, abs=50),
+        "ended": pytest.approx(20100, abs=50),
+        "error": "SystemExit: no paper",
+    }
 
 
 def test_stop_waits_only_for_a_job_of_its_own_process(stage):
@@ -157,7 +174,7 @@ def test_a_run_that_has_ended_is_not_repeated(stage, event):
 
 
 def test_a_record_in_the_future_names_its_remedy(stage, caplog):
-    """Meanwhile, as between any two runs, a process sends one request a minute."""
+    """A process adds its timetable once. Then, as between any two runs, it reads once a minute."""
     stage.call("SET", "job#last", '{"due":9999999000,"name":"a","attempt":1,"outcome":"done"}')
     Process(stage, runs := [])
 
@@ -166,8 +183,185 @@ def test_a_record_in_the_future_names_its_remedy(stage, caplog):
     stage.call("DEL", "job#last")
     wait_until(stage, 135)
 
-    assert (len(requests), dues(runs)) == (2, [130])
+    assert (requests, dues(runs)) == (["MGET", "TRANSACTION", "MGET"], [130])
     assert caplog.text.count("delete the key 'job#last'") == 1
+
+
+@pytest.mark.parametrize("processes", [1, 3])
+@pytest.mark.parametrize("seconds, warnings", [(39, 0), (41, 2), (inf, 1)])
+def test_a_job_that_holds_up_the_next_run_is_reported_once(
+    stage, caplog, processes, seconds, warnings
+):
+    """That happens 30 seconds after the next run was due."""
+    for _ in range(processes):
+        Process(stage, [], seconds=seconds, lease_seconds=60)
+
+    wait_until(stage, 49.9)
+    assert "still running" not in caplog.text
+    wait_until(stage, 100 if warnings else 60)
+
+    assert caplog.text.count("still running") == warnings
+
+
+@pytest.mark.parametrize(
+    "options, seconds",
+    [
+        ({"every_seconds": 1}, 10),
+        ({"every_seconds": 25, "lease_seconds": None}, 25),
+        ({"every_seconds": 3600}, 60),
+        ({"cron": "@daily"}, 60),
+        ({"cron": "@daily", "lease_seconds": 3}, 3),
+        ({"cron": "0,45 * * * * *"}, 15),
+        ({"cron": "0,45 0 * * * *"}, 45),
+    ],
+)
+def test_the_default_lease_is_the_shortest_interval(stage, options, seconds):
+    """A session keeps its own lease."""
+    program = stage.program()
+
+    assert AsyncSchedule(program, key="job", **options).leases.lease_seconds == seconds
+    assert AsyncSchedule(AsyncSession(program), key="job", cron="@daily").leases.lease_seconds == 10
+
+
+@pytest.mark.parametrize("begin", [101, 114])
+def test_a_job_survives_an_outage_of_25_seconds(stage, caplog, begin):
+    """The worst moment is just before a renewal."""
+    runs = []
+    for _ in range(2):
+        Process(stage, runs, seconds=90, every_seconds=100, lease_seconds=None)
+    wait_until(stage, begin)
+
+    with stage.outage():
+        wait_until(stage, begin + 25)
+    wait_until(stage, 195)
+
+    assert dues(runs) == [100]
+    assert "is lost" not in caplog.text
+
+
+def each_minute(stage, runs, seconds):
+    """Start a process whose job is due at these *seconds* of each minute."""
+    return Process(stage, runs, every_seconds=None, cron=f"{seconds} * * * * *")
+
+
+@pytest.mark.parametrize(
+    "seconds, starts, expected",
+    [
+        pytest.param("20", [40], [10, 80], id="nothing was missed"),
+        pytest.param("20,50", [40], [10, 50, 80], id="the new time comes first"),
+        pytest.param("20", [40, 75], [10, 80], id="a restart after the old time"),
+        pytest.param("20", [85], [10, 80], id="the old time was missed"),
+        pytest.param("20,50", [40, 55], [10, 50, 80], id="the new time was missed"),
+    ],
+)
+def test_a_changed_expression_catches_up_only_on_a_missed_run(stage, seconds, starts, expected):
+    """Each process but the last lives only for a moment."""
+    process = each_minute(stage, runs := [], "10")
+    wait_until(stage, 11)
+    for start in starts:
+        process.program.die()
+        wait_until(stage, start)
+        process = each_minute(stage, runs, seconds)
+        stage.wait(1)
+    wait_until(stage, 90)
+
+    assert dues(runs) == expected
+
+
+def test_the_expression_that_outlasts_a_rolling_deployment_is_recorded(stage):
+    """Otherwise the schedule would look overdue."""
+    old = Process(stage, runs := [])
+    wait_until(stage, 15)
+    Process(stage, runs, every_seconds=1000)
+    wait_until(stage, 35)
+    old.program.die()
+    wait_until(stage, 80)
+
+    assert (dues(runs), record(stage)["next_due"]) == ([10, 20, 30], 1_000_000)
+
+
+@pytest.mark.parametrize("outcome, expected", [("done", [20]), ("running", [10, 20])])
+def test_a_record_of_release_0_11_is_caught_up_on(stage, outcome, expected):
+    """It does not tell whether the expression has changed."""
+    stage.call("SET", "job#last", f'{{"due":10000,"name":"a","attempt":1,"outcome":"{outcome}"}}')
+    wait_until(stage, 40)
+
+    each_minute(stage, runs := [], "20")
+    stage.wait(2)
+
+    assert dues(runs) == expected
+
+
+def test_even_a_first_run_begins_whenever_a_lock_can_be_taken(stage, monkeypatch):
+    """The record gets no expiry."""
+    monkeypatch.setattr("multipaxos.runtime.node.reserve.RESERVE_MIB_MIN", 0)
+    fill(stage, beyond=-1000)
+    process = Process(stage, runs := [], raises=True)
+
+    wait_until(stage, 25)
+
+    assert stage.run(process.program, AsyncLock(process.program, key="k").acquire)
+    assert (dues(runs), record(stage)["error"]) == ([10, 20], "SystemExit: no paper")
+    assert stage.call("TTL", "job#last") == -1
+
+
+def test_a_run_ends_without_its_error_if_the_reserve_is_used_up(stage, monkeypatch):
+    """It is not repeated."""
+    monkeypatch.setattr("multipaxos.runtime.node.reserve.RESERVE_MIB_MIN", 0)
+    Process(stage, [], seconds=3, raises=True)
+    wait_until(stage, 11)
+    stage.call("SET", "filler", "x" * 2**21)
+    stage.call("MULTIPAXOS", "RULES", "SET", str(stage.cluster.charter.since), "quota_mib", "1")
+
+    wait_until(stage, 15)
+
+    assert (record(stage)["outcome"], "error" in record(stage)) == ("raised", False)
+
+
+@pytest.mark.slow
+def test_schedules_that_are_due_together_waste_few_writes(stage):
+    """A run takes four writes, and each of the seven other processes might waste one."""
+    runs = []
+
+    async def job(key, _due, _token):
+        runs.append(key)
+
+    for _ in range(8):
+        program = stage.program()
+        for key in map(str, range(50)):
+            AsyncSchedule(program, key=key, every_seconds=10).start(partial(job, key))
+    wait_until(stage, 9)
+
+    with stage.counting() as requests:
+        wait_until(stage, 15)
+
+    assert len(runs) == len(set(runs)) == 50
+    assert requests.count("TRANSACTION") < 50 * 7
+
+
+def test_start_checks_only_the_job_s_own_signature(stage):
+    """A decorator may supply further arguments, and a built-in may have no signature."""
+    needs_three = lambda due, token, database: (due, token, database)  # noqa: E731
+    new = partial(AsyncSchedule, stage.program(), key="job", every_seconds=10)
+
+    new().start(wraps(needs_three)(lambda *_: None))
+    new().start(max)
+    for job in (needs_three, lambda: None):
+        with pytest.raises(TypeError, match=r"must take the arguments \(due, token\)"):
+            new().start(job)
+
+
+def test_a_plain_job_and_a_lost_lock_point_to_a_thread(stage, caplog):
+    """With ``async def`` alone, the job would block the renewals."""
+    AsyncSchedule(stage.program(), key="plain", every_seconds=8).start(lambda *_: None)
+    process = Process(stage, [], seconds=5)
+    wait_until(stage, 10.5)
+    assert "asyncio.to_thread" in caplog.text
+
+    process.program.paused_until = 14
+    wait_until(stage, 15)
+
+    assert re.search(r"'job#running' is lost.*asyncio\.to_thread", caplog.text)
 
 
 @pytest.mark.slow
@@ -241,6 +435,15 @@ def test_summer_time_neither_doubles_nor_drops_a_run(cron, start, expected):
         ({"cron": "0 0 30 2 *"}, "bad day-of-month"),
         ({"cron": "* * * * *", "zone": "Berlin"}, "no time zone"),
         ({"cron": "0 0 2 * * *", "zone": "Europe/Berlin"}, "leave out the seconds"),
+        ({"cron": "0 0 2 * * *", "zone": "UTC"}, r"as in '0 2 \* \* \*'"),
+        ({"cron": "@reboot"}, "one of @yearly"),
+        ({"cron": "@every 5m"}, "every_seconds=300"),
+        ({"cron": "0 0 12 ? * 2"}, r"write \* for \?"),
+        ({"cron": "CRON_TZ=Asia/Tokyo @daily"}, "write cron='@daily', zone='Asia/Tokyo'"),
+        ({"cron": "0 9 * * Monday"}, "MON-FRI"),
+        ({"cron": "0 22-5 * * *"}, "22-23,0-5"),
+        ({"cron": "30 2 * * * backup.sh", "zone": "UTC"}, "without a year or a command"),
+        ({"cron": "@daily", "zone": 2}, "a name like"),
         ({"every_seconds": 0}, "0.001 or more"),
         ({"every_seconds": "60"}, "must be a number"),
         ({"every_seconds": 86400, "zone": "Europe/Berlin"}, "zone needs cron"),

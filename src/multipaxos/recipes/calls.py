@@ -111,7 +111,17 @@ class Runner(ABC):
     async def servers_time(self) -> float:
         """Return the servers' time of day. An embedded server has only this process's clock."""
         clock = getattr(self.store, "_servers_clock", None)
-        return self.time_of_day() if clock is None else float(await clock.read())
+        if clock is None:
+            return self.time_of_day()
+        # Asking takes new connections. So one caller asks, and the others find its answer cached.
+        gate = self.shared(clock, lambda: Gate(1, self.signal))
+        place = gate.enter()
+        try:
+            if not place.is_set():
+                await self.wait_for(place, inf)
+            return float(await clock.read())
+        finally:
+            gate.leave(place)
 
     def new_id(self) -> str:
         """Return a text that nobody else will ever draw."""

@@ -1,19 +1,20 @@
 """When a schedule is due. All times are milliseconds since the Unix epoch."""
 
-import re
 from collections.abc import Iterator
 from datetime import datetime, tzinfo
 from itertools import count, islice, takewhile
 from math import inf
 
-from cronsim import CronSim, CronSimError
+from cronsim import CronSim
 
+from multipaxos.recipes.cron import parse_cron, shortest_gap_seconds
 from multipaxos.recipes.periods import zone_of
+from multipaxos.recipes.schedule_record import Timetable
+from multipaxos.recipes.zones import FoldAwareZone, zone_name
 
 COUNTED = 10_000
 """No more skipped times are counted, because a year has millions of them."""
 EVERY_SECONDS_MIN = 0.001
-_TIME_OF_DAY_WITH_SECONDS = re.compile(r"\s*\S+(\s+[^*\s]\S*){2}(\s+\S+){3}\s*")
 
 
 class DueTimes:
@@ -25,24 +26,31 @@ class DueTimes:
         """Raise TypeError or ValueError."""
         if (cron is None) == (every_seconds is None):
             raise TypeError("a schedule needs either cron or every_seconds")
-        if not isinstance(cron, str | None):
-            raise TypeError(f'cron must be a text, such as "30 2 * * *", not {cron!r}')
+        if not isinstance(zone, tzinfo | str | None):
+            raise TypeError(f'zone must be a tzinfo, or a name like "Europe/Berlin", not {zone!r}')
         if every_seconds is not None:
             if not isinstance(every_seconds, int | float):
-                raise TypeError(f"every_seconds must be a number, not {every_seconds!r}")
+                raise TypeError(f"every_seconds must be a number, like 300, not {every_seconds!r}")
             if not EVERY_SECONDS_MIN <= every_seconds < inf:
                 raise ValueError(f"every_seconds must be 0.001 or more, not {every_seconds!r}")
             if zone is not None:
                 raise ValueError("zone needs cron, because every_seconds counts from 1970 in UTC")
-        if zone is not None and _TIME_OF_DAY_WITH_SECONDS.fullmatch(cron or ""):
-            raise ValueError(f"summer time could double or skip {cron!r}: leave out the seconds")
-        self._cron, self._zone = cron, zone_of(zone)
+        self._zone = self._cron_zone = zone_of(zone)
+        if isinstance(zone, tzinfo):
+            self._cron_zone = FoldAwareZone(zone)
         self._interval = round(1000 * (every_seconds or 0))
-        try:
-            self.first_after(0)
-        except (CronSimError, StopIteration) as error:
-            why = str(error).lower() or "it never matches"
-            raise ValueError(f"{cron!r} is no cron expression like '30 2 * * *': {why}") from None
+        if cron is None:
+            self._cron = None
+            self.timetable = Timetable(every_seconds=self._interval / 1000, zone="UTC")
+        else:
+            self._cron = parse_cron(cron, has_zone=zone is not None)
+            self.timetable = Timetable(cron=" ".join(cron.split()), zone=zone_name(self._zone))
+
+    def shortest_gap_seconds(self) -> float:
+        """Return the shortest time between two due times, but at most a minute."""
+        if self._cron is None:
+            return min(self._interval / 1000, 60)
+        return shortest_gap_seconds(self._cron)
 
     def moment(self, time: int) -> datetime:
         """Return *time* in the schedule's zone."""
@@ -68,7 +76,7 @@ class DueTimes:
         if self._cron is None:
             yield from count(time - time % self._interval + self._interval, self._interval)
             return
-        for moment in CronSim(self._cron, self.moment(time)):
+        for moment in CronSim(self._cron, datetime.fromtimestamp(time / 1000, self._cron_zone)):
             # In the hour that is repeated in autumn, a later local time may be an earlier instant.
             if (due := round(1000 * moment.timestamp())) > time:
                 yield (time := due)

@@ -98,7 +98,8 @@ class Recipe:
         self.leases: Leases = (
             self.session.leases if self.session else self.leases_type(_runner_of(value), **given)
         )
-        self.on_lost: OnLost = on_lost or (self.session.on_lost if self.session else _warn_of_loss)
+        warn = _warn_of_async_loss if self.is_async else _warn_of_loss
+        self.on_lost: OnLost = on_lost or (self.session.on_lost if self.session else warn)
         self.runner: Any = self.leases.runner
         if self.shares_leases and not (self.session or on_doubt or clock):
             terms = (name, lease_seconds, clock_rate_error)
@@ -185,6 +186,14 @@ class _Poll:
 
 def _warn_of_loss(key: str) -> None:
     log.warning("the hold on %r is lost: it was not renewed in time, or was deleted", key)
+
+
+def _warn_of_async_loss(key: str) -> None:
+    log.warning(
+        "the hold on %r is lost: it was not renewed in time, or was deleted. Nothing is renewed "
+        "while the event loop is blocked, so run blocking code with asyncio.to_thread",
+        key,
+    )
 
 
 _runners: WeakValueDictionary[int, Runner] = WeakValueDictionary()

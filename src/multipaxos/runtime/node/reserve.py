@@ -22,6 +22,7 @@ from multipaxos.machines.commands.publishing import PUBLISHING
 from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.additions import split_additions, with_additions
+from multipaxos.machines.keyspace.lock_records import SCHEDULE_RECORD
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.keyspace.selection import Selection
 from multipaxos.machines.pipelines import NAMES, PIPELINE, each_in, measured
@@ -44,6 +45,7 @@ The reserve is as large as the quota (the state's size limit), but never smaller
 A small quota needs a larger reserve because workers finish a short queue before any of their stored
 results expire, so all those results must fit at once.
 """
+SCHEDULE_RECORD_CHARACTERS_MAX = 4096
 
 
 def share_of(
@@ -55,10 +57,19 @@ def share_of(
     The fraction depends on how a dry run of the commands changed *keys*. *before* is the state
     before the dry run, and *after* shows the keys after it.
     """
+    if _records_scheduled_run(commands):
+        return ALL  # The job may be the one that cleans up.
     stage, movement = stage_in(before, after, commands, keys), movement_in(before, after, keys)
     if stage in (Stage.UNDER_WAY, Stage.RESULT) or movement is Movement.PASSES_ON:
         return ALL
     return NOTHING if stage is Stage.NEW and movement is Movement.ADDS else HALF
+
+
+def _records_scheduled_run(commands: Sequence[Command]) -> bool:
+    match commands:
+        case [("SET", key, text, *_)] if key.endswith(SCHEDULE_RECORD):
+            return text.startswith('{"due":') and len(text) <= SCHEDULE_RECORD_CHARACTERS_MAX
+    return False
 
 
 def with_reserve(

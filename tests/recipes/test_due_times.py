@@ -1,0 +1,47 @@
+"""Zones and expressions as people bring them."""
+
+from datetime import UTC, datetime
+
+import pytest
+import pytz
+from dateutil import tz
+
+from multipaxos.recipes.due_times import DueTimes
+
+NEW_YEAR = int(1000 * datetime(2023, 1, 1, tzinfo=UTC).timestamp())
+
+
+def first_times(cron, zone, count):
+    """Return the first due times of a year."""
+    times = DueTimes(cron, None, zone)
+    found = [NEW_YEAR]
+    for _ in range(count):
+        found.append(times.first_after(found[-1]))
+    return found[1:]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("library", [pytz.timezone, tz.gettz])
+@pytest.mark.parametrize("name", ["Europe/Berlin", "America/Havana", "Australia/Sydney"])
+@pytest.mark.parametrize("cron", ["30 2 * * *", "@daily", "*/30 0-2 * * SUN"])
+def test_the_zones_of_other_libraries_give_the_times_of_zoneinfo(library, name, cron):
+    """Havana changes its clocks at midnight."""
+    assert first_times(cron, library(name), 365) == first_times(cron, name, 365)
+    assert DueTimes(cron, None, library(name)).timetable.zone == name
+
+
+@pytest.mark.parametrize(
+    "cron, hours",
+    [
+        ("@hourly", 1),
+        (" @Daily\n", 24),
+        ("@midnight", 24),
+        ("@weekly", 7 * 24),
+        ("@monthly", 31 * 24),
+        ("@yearly", 365 * 24),
+        ("@annually", 365 * 24),
+    ],
+)
+def test_nicknames_mean_what_they_do_in_cron(cron, hours):
+    """The year began on a Sunday."""
+    assert first_times(cron, None, 1) == [NEW_YEAR + hours * 3_600_000]
