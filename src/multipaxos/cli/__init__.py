@@ -21,6 +21,7 @@ SECTIONS = {
         "watch": (CLI, "Print each new value, until Ctrl+C."),
         "lock": (CLI, "Run a command while holding a lock."),
         "locks": (CLI, "Show who holds which lock, and who waits."),
+        "schedules": (CLI, "Show each schedule's next run, and how its last run ended."),
         "shell": (CLI, "Type commands at a prompt, or pipe them in."),
         "history": (CLI, "Show the newest entries of the shared log."),
         "client": (CLI, "Propose a value, and wait until it is chosen."),

@@ -2,12 +2,11 @@
 
 import time
 from collections.abc import Iterator, Sequence
-from datetime import datetime
 from threading import Event
 
 import click
 
-from multipaxos.cli.output import table_lines
+from multipaxos.cli.output import local_time, table_lines
 from multipaxos.cli.printing import tell
 from multipaxos.cli.requests import asking
 from multipaxos.cli.targets import ClientCommand, Targets, client_options
@@ -33,7 +32,7 @@ def locks(targets: Targets, prefix: str, follow: bool) -> None:
         for claims in _lists(value, prefix):
             if follow and not targets.as_json:
                 click.clear()  # Only on a terminal.
-                click.echo(f"as of {_time(time.time())}")
+                click.echo(f"as of {local_time(time.time())}")
             lines = "\n".join(lines_of(claims))
             tell(
                 targets,
@@ -63,12 +62,8 @@ def _lists(value: Value, prefix: str) -> Iterator[list[Claim]]:
 
 def lines_of(claims: Sequence[Claim]) -> list[str]:
     """Return a table of *claims*."""
-    rows = [(each.key or "-", each.role, each.name or "-", _time(each.since)) for each in claims]
+    rows = [
+        (each.key or "-", each.role, each.name or "-", local_time(each.since) or "-")
+        for each in claims
+    ]
     return table_lines([("key", "does", "who", "since"), *rows]) if rows else ["nothing is held"]
-
-
-def _time(seconds: float | None) -> str:
-    try:
-        return f"{datetime.fromtimestamp(seconds).astimezone():%Y-%m-%d %H:%M:%S}"  # type: ignore[arg-type]
-    except (TypeError, ValueError, OverflowError, OSError):
-        return "-"  # An older library stores no time, and any client may have written the key.

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Container, Sequence
+from datetime import datetime
 
 from rich.console import Console
 from rich.text import Text
@@ -32,6 +33,16 @@ def table(
     for line in lines:
         line.rstrip()
     return lines
+
+
+def local_time(seconds: float | None) -> str | None:
+    """Format a Unix time in this machine's zone; None if it is missing or out of range."""
+    if seconds is None:
+        return None
+    try:
+        return f"{datetime.fromtimestamp(seconds).astimezone():%Y-%m-%d %H:%M:%S}"
+    except (ValueError, OverflowError, OSError):
+        return None
 
 
 def table_lines(rows: Sequence[Sequence[object]]) -> list[str]:

@@ -1,0 +1,174 @@
+"""``multipaxos schedules``: when each schedule is due, and how its last run has ended."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass
+
+import click
+
+from multipaxos.cli.entry import EXIT_FAILED
+from multipaxos.cli.output import local_time, table_lines
+from multipaxos.cli.printing import tell
+from multipaxos.cli.requests import asking
+from multipaxos.cli.targets import ClientCommand, Targets, client_options
+from multipaxos.client import Value
+from multipaxos.client.shell import finish
+from multipaxos.machines.keyspace.lock_records import SCHEDULE_RECORD
+from multipaxos.machines.texts.patterns import literal
+from multipaxos.recipes.schedule_record import (
+    LOCK_SUFFIX,
+    Outcome,
+    ScheduleRecord,
+    Timetable,
+    parse_schedule_record,
+)
+from multipaxos.recipes.thread_runner import ThreadRunner
+
+OVERDUE_SECONDS = 60
+SCHEDULES_PER_REQUEST = 200
+UNKNOWN = "unknown"
+COLUMNS = ("key", "expression", "zone", "next due", "last run", "where", "took", "outcome")
+
+
+@dataclass(frozen=True, kw_only=True)
+class RunStatus:
+    """A run as ``--json`` shows it. Times are Unix times, and None means unknown."""
+
+    due: float
+    began: float | None
+    name: str
+    attempt: int
+    seconds: float | None
+    outcome: Outcome
+    error: str | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScheduleStatus:
+    """A schedule as ``--json`` shows it."""
+
+    key: str
+    cron: str | None
+    every_seconds: float | None
+    zone: str | None
+    next_due: float | None
+    overdue: bool | None
+    last_run: RunStatus | None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the last run has raised, or its process has died."""
+        return self.last_run is not None and self.last_run.outcome in ("raised", "died")
+
+
+@click.command(cls=ClientCommand)
+@click.argument("prefix", default="")
+@click.option(
+    "--check",
+    is_flag=True,
+    help="Exit with code 1 if a last run has failed, or a run is over a minute overdue.",
+)
+@client_options
+def schedules(targets: Targets, prefix: str, check: bool) -> None:
+    """
+    Show the schedules whose keys start with PREFIX, with their next and last runs.
+
+    Times are in this machine's zone, or Unix times with --json. What an older release has not
+    recorded is shown as unknown.
+
+    \b
+    To remove a schedule that no program uses any more, delete its record:
+      multipaxos delete 'KEY#last'
+    """  # noqa: D301 - click does not rewrap a paragraph that follows a backspace
+    with asking(targets, prefix, key=prefix, is_read=True) as value:
+        now = finish(ThreadRunner(value).servers_time())
+        found = list(read_schedules(value, prefix, now))
+    lines = "\n".join(lines_of(found))
+    tell(targets, lines, done="The schedules were read", schedules=[*map(asdict, found)])
+    if check and any(each.has_failed or each.overdue for each in found):
+        raise click.exceptions.Exit(EXIT_FAILED)
+
+
+def read_schedules(value: Value, prefix: str, now: float) -> Iterator[ScheduleStatus]:
+    """Yield the schedules under *prefix*, by key."""
+    record_keys = value.keys(f"{literal(prefix)}*{SCHEDULE_RECORD}")
+    keys = sorted(key.removesuffix(SCHEDULE_RECORD) for key in record_keys)
+    for first in range(0, len(keys), SCHEDULES_PER_REQUEST):
+        batch = keys[first : first + SCHEDULES_PER_REQUEST]
+        # A record and its lock are read together, or a run that has just ended would look dead.
+        names = [key + suffix for key in batch for suffix in (SCHEDULE_RECORD, LOCK_SUFFIX)]
+        texts = value.call("MGET", *names)
+        for key, text, lock in zip(batch, texts[::2], texts[1::2], strict=True):
+            try:
+                record = parse_schedule_record(key, text or "")
+                yield _status(key, record, now, is_locked=lock is not None)
+            except (ValueError, OverflowError):
+                continue  # Any program may have a key with that ending.
+
+
+def _status(key: str, record: ScheduleRecord, now: float, *, is_locked: bool) -> ScheduleStatus:
+    timetable = record.timetable or Timetable()
+    next_due = _seconds(record.next_due)
+    return ScheduleStatus(
+        key=key,
+        cron=timetable.cron,
+        every_seconds=timetable.every_seconds,
+        zone=timetable.zone,
+        next_due=next_due,
+        overdue=None if next_due is None else now > next_due + OVERDUE_SECONDS,
+        last_run=_last_run(record, now, is_locked=is_locked),
+    )
+
+
+def _last_run(record: ScheduleRecord, now: float, *, is_locked: bool) -> RunStatus | None:
+    if record.attempt == 0:
+        return None
+    outcome = record.current_outcome(is_locked=is_locked)
+    began = _seconds(record.began)
+    ended = now if outcome == "running" else _seconds(record.ended)
+    seconds = None
+    if began is not None and ended is not None and outcome != "died":
+        seconds = round(max(0.0, ended - began), 3)
+    return RunStatus(
+        due=record.due / 1000,
+        began=began,
+        name=record.name,
+        attempt=record.attempt,
+        seconds=seconds,
+        outcome=outcome,
+        error=record.error,
+    )
+
+
+def _seconds(milliseconds: int | None) -> float | None:
+    return None if milliseconds is None else milliseconds / 1000
+
+
+def lines_of(found: Sequence[ScheduleStatus]) -> list[str]:
+    """Return a table of the schedules."""
+    if not found:
+        return ["there are no schedules"]
+    rows = [(*_timetable_cells(each), *_run_cells(each.last_run)) for each in found]
+    return table_lines([COLUMNS, *rows])
+
+
+def _timetable_cells(schedule: ScheduleStatus) -> tuple[str, ...]:
+    expression = schedule.cron or UNKNOWN
+    if schedule.every_seconds is not None:
+        expression = f"every {schedule.every_seconds:.15g} s"
+    next_due = local_time(schedule.next_due) or UNKNOWN
+    if schedule.overdue:
+        next_due += " (overdue)"
+    return schedule.key or "-", expression, schedule.zone or UNKNOWN, next_due
+
+
+def _run_cells(run: RunStatus | None) -> tuple[str, ...]:
+    if run is None:
+        return "never", "-", "-", "-"
+    when = local_time(run.began) or f"due {local_time(run.due) or UNKNOWN}"
+    took = UNKNOWN if run.seconds is None else f"{run.seconds:.1f} s"
+    outcome: str = run.outcome
+    if run.attempt > 1:
+        outcome += f" (attempt {run.attempt})"
+    if run.outcome == "raised":
+        outcome += f" {run.error or 'an unknown error'}"
+    return when, run.name, took, outcome

@@ -1,0 +1,96 @@
+"""``multipaxos schedules``, with a real server."""
+
+import json
+import re
+import time
+
+import pytest
+from click.testing import CliRunner
+from tests.live.joined import until
+from tests.live.test_lock_command import config_path, store
+
+from multipaxos.cli import main
+from multipaxos.recipes import Schedule
+
+__all__ = ["config_path", "store"]
+
+pytestmark = pytest.mark.live
+
+
+@pytest.fixture
+def run(config_path):
+    """Return a function that runs a command."""
+    return lambda *words: CliRunner().invoke(main, [*words, f"--config={config_path}"])
+
+
+def cells(result):
+    """Return the cells of the table's only row."""
+    _, row = result.stdout.splitlines()
+    return re.split(r"  +", row)
+
+
+def test_a_failed_run_shows_the_first_line_of_its_error_as_text(store, run):
+    """Only --check makes that an error."""
+    schedule = Schedule(store, key="failing[1]", every_seconds=0.05, name="host")
+
+    def job(_due, _token):
+        schedule.stop()
+        raise OSError("\x1b[2J[red]né\udcff\nsecond line")
+
+    schedule.start(job)
+    until(lambda: "raised" in (schedule.last_run() or ()))
+
+    shown = run("schedules", "failing[1]")
+    checked = run("schedules", "failing[1]", "--check", "--json")
+
+    assert (shown.exit_code, checked.exit_code) == (0, 1)
+    assert cells(shown)[:3] == ["failing[1]", "every 0.05 s", "UTC"]
+    assert cells(shown)[-1] == r"raised OSError: \x1b[2J[red]né\udcff"
+    (found,) = json.loads(checked.stdout)["schedules"]
+    assert (found["last_run"]["name"], found["last_run"]["seconds"] >= 0) == ("host", True)
+
+
+def test_a_schedule_that_has_never_run_is_shown_and_can_be_removed(store, run):
+    """Other keys with the same ending are left out."""
+    store.set_many({"new/a#last": "7", "new/b#last": b"\xff"})
+    store.call("RPUSH", "new/c#last", "x")
+    schedule = Schedule(store, key="new/job", cron="0 0 29 2 *", zone="Asia/Tokyo")
+    schedule.start(print)
+    until(lambda: store.get("new/job#last"))
+    schedule.stop()
+
+    shown = run("schedules", "new/", "--check")
+    run("delete", "new/job#last")
+
+    _, cron, zone, _, last_run, *_ = cells(shown)
+    assert (shown.exit_code, cron, zone, last_run) == (0, "0 0 29 2 *", "Asia/Tokyo", "never")
+    assert run("schedules", "new/").stdout == "there are no schedules\n"
+
+
+@pytest.mark.parametrize(
+    "outcome, is_locked, due_in, code, said",
+    [
+        ("done", False, None, 0, "unknown unknown unknown due"),
+        ("raised", False, None, 1, "raised an unknown error"),
+        ("running", False, 3600, 1, "died"),
+        ("running", True, 3600, 0, "running"),
+        ("running", True, -70, 1, "(overdue)"),
+        ("done", False, -70, 1, "(overdue)"),
+    ],
+)
+def test_the_check_finds_failed_and_overdue_runs(
+    store, run, *, outcome, is_locked, due_in, code, said
+):
+    """Release 0.11.0 stores no next due time."""
+    record = {"due": 1000, "name": "host", "attempt": 1, "outcome": outcome}
+    if due_in is not None:
+        record["next_due"] = int(1000 * (time.time() + due_in))
+    store.delete("old#running")
+    store.set("old#last", json.dumps(record))
+    if is_locked:
+        store.set("old#running", "held")
+
+    shown = run("schedules", "old", "--check")
+
+    assert shown.exit_code == code
+    assert said in " ".join(cells(shown))
