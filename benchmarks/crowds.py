@@ -1,0 +1,268 @@
+"""
+Many processes that want the same thing, beside etcd: ``python benchmarks/crowds.py``.
+
+It needs ``pip install aetcd``. The processes share one lock, add to one number, or all start the
+same schedules.
+"""
+
+import asyncio
+import base64
+import json
+import multiprocessing
+import secrets
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import ExitStack
+from datetime import datetime
+from functools import partial
+from http.client import HTTPConnection
+from importlib.metadata import PackageNotFoundError, version
+from pathlib import Path
+from statistics import median
+from threading import Barrier
+from typing import Any, NamedTuple, TypeVar
+
+import click
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from benchmarks.rivals import report
+from benchmarks.rivals.etcd import Etcd
+from benchmarks.rivals.ours import Ours
+from benchmarks.rivals.system import (
+    LOOPBACK,
+    START_SECONDS_MAX,
+    RivalError,
+    running,
+    scratch_directory,
+)
+
+from multipaxos import ClientError, ReplicatedDict, Value, connect, join
+from multipaxos.instruments.cli.processes import free_ports
+from multipaxos.recipes import Lock, Schedule
+
+T = TypeVar("T")
+
+LOCK = "take one lock"
+NUMBER = "add to one number"
+CROWDS = (12, 40)
+SCHEDULES = 200
+SCHEDULE_WORKERS = 8
+DUE_AFTER_SECONDS = 20
+OBSERVED_SECONDS = 15
+BARRIER_SECONDS_MAX = 120
+
+
+class Client(NamedTuple):
+    """The calls of one process."""
+
+    lock: Callable[[], object]
+    add: Callable[[], object]
+    read_number: Callable[[], int]
+
+
+class Result(NamedTuple):
+    """What one load has achieved."""
+
+    rate: float
+    longest_seconds: float
+    failures: int
+
+
+def our_client(addresses: Sequence[str], key: str) -> Client:
+    """Connect to our servers."""
+    store = connect(addresses)
+    numbers = ReplicatedDict(store, "numbers/", type=int)
+    shared_lock = Lock(store, key=key)
+
+    def lock() -> None:
+        with shared_lock:
+            pass
+
+    @store.atomic
+    def add() -> None:
+        numbers[key] = numbers.get(key, 0) + 1
+
+    return Client(lock, add, lambda: numbers.get(key, 0))
+
+
+def etcd_client(leader: tuple[str, int], key: str) -> Client:
+    """Connect to etcd's *leader*."""
+    import aetcd  # noqa: PLC0415 - it is optional
+
+    run = asyncio.Runner().run
+    name = key.encode()
+    client = aetcd.Client(*leader)
+    run(client.connect())
+    lease = run(client.lease(600))
+    gateway = HTTPConnection(*leader)
+
+    def post(action: str, **body: str) -> Any:
+        gateway.request("POST", f"/v3/lock/{action}", json.dumps(body))
+        return json.load(gateway.getresponse())
+
+    def lock() -> None:
+        held = post("lock", name=base64.b64encode(name).decode(), lease=str(lease.id))
+        post("unlock", key=held["key"])
+
+    async def read() -> tuple[int, int]:
+        found = await client.get(name)
+        return (int(found.value), found.mod_revision) if found else (0, 0)
+
+    async def add() -> None:
+        step = client.transactions
+        number, revision = await read()
+        while True:
+            put = step.put(name, b"%d" % (number + 1))
+            is_done, replies = await client.transaction(
+                [step.mod(name) == revision], [put], [step.get(name)]
+            )
+            if is_done:
+                return
+            text, metadata = replies[0][0]
+            number = int(text)
+            revision = metadata.mod_revision
+
+    return Client(lock, lambda: run(add()), lambda: run(read())[0])
+
+
+def in_processes(works: Sequence[Callable[[], T]], start_method: str) -> list[T]:
+    """Return the results of *works*, each of which runs in a new process."""
+    with ProcessPoolExecutor(len(works), multiprocessing.get_context(start_method)) as pool:
+        futures = [pool.submit(work) for work in works]
+        return [future.result() for future in futures]
+
+
+def contend(
+    open_client: Callable[[], Client], load: str, seconds: float, barrier: Barrier
+) -> tuple[list[float], int, float, int]:
+    """Repeat one call; return each success's time, the failures, the total time and the number."""
+    client = open_client()
+    call = client.lock if load == LOCK else client.add
+    waits = []
+    failures = 0
+    time.sleep(1.5)  # Our client looks for the master after a second.
+    client.read_number()
+    barrier.wait()
+    began = time.monotonic()
+    while (called_at := time.monotonic()) < began + seconds:
+        try:
+            call()
+            waits.append(time.monotonic() - called_at)
+        except ClientError:
+            failures += 1
+    elapsed = time.monotonic() - began
+    barrier.wait()
+    return waits, failures, elapsed, client.read_number()
+
+
+def measure(open_client: Callable[[str], Client], load: str, crowd: int, seconds: float) -> Result:
+    """Let a *crowd* of processes contend for a new key."""
+    with multiprocessing.Manager() as manager:
+        barrier = manager.Barrier(crowd, timeout=BARRIER_SECONDS_MAX)
+        work = partial(contend, partial(open_client, secrets.token_hex(4)), load, seconds, barrier)
+        waits, failures, elapsed, numbers = zip(*in_processes([work] * crowd, "fork"), strict=True)
+    times = [wait for some in waits for wait in some]
+    if load == NUMBER and not len(times) <= numbers[0] <= len(times) + sum(failures):
+        raise RivalError(f"{len(times)} additions have succeeded, but the sum is {numbers[0]}.")
+    return Result(len(times) / max(elapsed), max(times), sum(failures))
+
+
+def summary(results: Sequence[Result]) -> Result:
+    """Return the median rate, the longest call and all failures of several runs."""
+    rates, longest, failures = zip(*results, strict=True)
+    return Result(median(rates), max(longest), sum(failures))
+
+
+def compare(directory: Path, seconds: float, runs: int) -> Iterator[Sequence[str]]:
+    """Yield a row for each load and crowd. The systems take turns."""
+    with running(Ours(directory)) as ours, running(Etcd(directory, load_program=Path())) as etcd:
+        addresses = [f"{host}:{port}" for host, port in ours.endpoints.values()]
+        for load in (LOCK, NUMBER):
+            for crowd in CROWDS:
+                clients = partial(our_client, addresses), partial(etcd_client, etcd.leader())
+                results = [measure(client, load, crowd, seconds) for client in clients * runs]
+                own = summary(results[::2])
+                rival = summary(results[1::2])
+                yield (
+                    f"{crowd} processes {load}",
+                    f"{own.rate:.0f} / {rival.rate:.0f} ({own.rate / rival.rate:.2f})",
+                    f"{own.longest_seconds:.1f} / {rival.longest_seconds:.1f}",
+                    f"{own.failures} / {rival.failures}",
+                )
+
+
+def run_schedules(open_store: Callable[[], Value], due: int) -> tuple[list[float], int]:
+    """Return the delay of each job that ran in this process, and how many other calls failed."""
+    delays = []
+    failures = 0
+
+    def job(due_time: datetime, _token: int) -> None:
+        delays.append(time.time() - due_time.timestamp())
+
+    with open_store() as store:
+        cron = time.strftime("%S %M * * * *", time.gmtime(due))
+        for number in range(SCHEDULES):
+            Schedule(store, key=f"{due}/{number}", cron=cron).start(job)
+        while time.time() < due + OBSERVED_SECONDS:
+            try:
+                store.set("visit", "1")
+            except ClientError:
+                failures += 1
+            time.sleep(0.5)
+    return delays, failures
+
+
+def measure_schedules(directory: Path, runs: int) -> str:
+    """Return a sentence on schedules that are all due at once, in three joined replicas."""
+    peers = [f"{LOOPBACK}:{port}" for port in free_ports(3, socket.SOCK_STREAM)]
+    secret = secrets.token_hex()
+    replicas = [
+        partial(join, peers, me=me, secret=secret, directory=directory / str(place))
+        for place, me in enumerate(peers)
+    ]
+    workers = [replicas[number % len(replicas)] for number in range(SCHEDULE_WORKERS)]
+    last_delays = []
+    failures = 0
+    with ExitStack() as stack:
+        stores = [stack.enter_context(replica()) for replica in replicas]
+        stores[0].set("ready", "1", timeout_seconds=START_SECONDS_MAX)
+        for _ in range(runs):
+            due = int(time.time()) + DUE_AFTER_SECONDS
+            found = in_processes([partial(run_schedules, each, due) for each in workers], "spawn")
+            delays = [delay for some, _ in found for delay in some]
+            if len(delays) != SCHEDULES:
+                raise RivalError(f"{len(delays)} jobs have begun in time, instead of {SCHEDULES}.")
+            last_delays.append(max(delays))
+            failures += sum(count for _, count in found)
+    return (
+        f"Through `join`, {SCHEDULE_WORKERS} processes start the same {SCHEDULES} schedules, all "
+        f"due at once. The last job begins after {median(last_delays):.1f} s, and {failures} other "
+        "calls fail."
+    )
+
+
+@click.command(help=__doc__)
+@click.option("--seconds", default=8.0, type=click.FloatRange(min=0.1), show_default=True)
+@click.option("--runs", default=3, type=click.IntRange(min=1), show_default=True)
+@report.table_option
+def main(seconds: float, runs: int, *, rewrites: bool) -> None:
+    """Measure the lock and the number, and then the schedules."""
+    try:
+        versions = {name: version(name) for name in ("multipaxos", "aetcd")}
+    except PackageNotFoundError:
+        raise RivalError("aetcd is missing: pip install aetcd") from None
+    with scratch_directory() as directory:
+        rows = list(compare(directory, seconds, runs))
+        schedules = measure_schedules(directory, runs)
+    versions[Etcd.name] = Etcd.version()
+    columns = "ours / etcd (ratio)", "calls a second", "longest call of all runs, s", "failed calls"
+    method = f"{report.measured_on(versions)}\n{report.medians_of(runs, seconds)}"
+    report.publish("crowds", [report.table(columns, rows), schedules, method], rewrites=rewrites)
+
+
+if __name__ == "__main__":
+    main()
