@@ -26,6 +26,7 @@ MACHINE_VERSIONS = {
     (0, 9): 10,
     (0, 10): 11,
     (0, 11): 11,
+    (0, 12): 11,
 }
 """The newest version of the built-in machines that each release has."""
 POLL_SECONDS = 1.0
