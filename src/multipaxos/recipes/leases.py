@@ -256,7 +256,8 @@ class Leases:
             removed = [hold for hold in dict.fromkeys(holds) if self._holds.get(hold.key) is hold]
             for hold in removed:
                 self._unlist(hold)
-        if any(hold.is_kept for hold in removed):
+        # A thread is costly to start, so it stays for the next hold. A task might outlive its loop.
+        if self.runner.is_async and any(hold.is_kept for hold in removed):
             self.stop_idle_keeper()
         return removed
 
