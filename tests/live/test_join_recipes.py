@@ -283,7 +283,21 @@ def at_exit():
 
     running = machine.start("-c", BEGIN + program + end, peers=alone(machine))
 
-    assert "no more runs" in running.finish()
+    assert "this process is exiting\nno more runs" in running.finish()
+
+
+def test_a_thread_s_job_may_raise_any_exception(machine):
+    """``asyncio.run`` can raise CancelledError, which is no ``Exception``."""
+    program = """
+def job(due, token):
+    print("the job runs")
+    raise asyncio.CancelledError
+
+Schedule(join(timeout_seconds=100), key="job", every_seconds=0.05).start(job)
+signal.pause()
+"""
+
+    machine.start("-c", BEGIN + program, peers=alone(machine)).wait_for("the job runs", times=2)
 
 
 def test_schedules_share_one_reading_of_the_servers_clocks(machine):

@@ -268,6 +268,22 @@ def test_a_changed_expression_catches_up_only_on_a_missed_run(stage, seconds, st
     assert dues(runs) == expected
 
 
+@pytest.mark.parametrize("start, dropped", [(15, []), (40, ["00:00:20"]), (75, ["00:01:10"])])
+def test_a_time_that_a_changed_expression_drops_is_logged_once(stage, caplog, start, dropped):
+    """It may be a time of the old expression or of the new one."""
+    old = each_minute(stage, runs := [], "10")
+    wait_until(stage, 11)
+    old.program.die()
+    wait_until(stage, start)
+
+    for _ in range(3):
+        Process(stage, runs, every_seconds=None, cron="20 * * * * *" if start < 60 else "@daily")
+    stage.wait(2)
+
+    assert dues(runs) == [10]
+    assert re.findall(r"is not run for \S+ ([\d:]+)", caplog.text) == dropped
+
+
 def test_the_expression_that_outlasts_a_rolling_deployment_is_recorded(stage):
     """Otherwise the schedule would look overdue."""
     old = Process(stage, runs := [])

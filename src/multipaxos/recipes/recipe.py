@@ -190,8 +190,8 @@ def _warn_of_loss(key: str) -> None:
 
 def _warn_of_async_loss(key: str) -> None:
     log.warning(
-        "the hold on %r is lost: it was not renewed in time, or was deleted. Nothing is renewed "
-        "while the event loop is blocked, so run blocking code with asyncio.to_thread",
+        "the hold on %r is lost: it was not renewed in time, or was deleted. If some code has "
+        "blocked the event loop, run that code with asyncio.to_thread",
         key,
     )
 

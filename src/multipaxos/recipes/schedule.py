@@ -157,6 +157,8 @@ class BaseSchedule(KeyedRecipe):
                 except (MultipaxosError, ValueError) as error:
                     self._complain(shift, f"fails, and goes on: {error}")
                     await self.runner.wait_for(shift.stopped, PAUSE_SECONDS)
+            if is_exiting() and not shift.stopped.is_set():
+                log.warning("the schedule %r ends here, because this process is exiting", self.key)
         finally:
             if self._shift is shift:
                 self._shift = None
@@ -270,10 +272,25 @@ class BaseSchedule(KeyedRecipe):
             ahead = f"was last due at {moment}, which is in the future"
             self._complain(shift, f"{ahead}: set the clock, or delete the key {self._record_key!r}")
         wake_at = self.runner.now() + min(NAP_SECONDS, (due - now) / 1000)
-        if last != self._parse(text):
-            await offer(call.transact(self._unchanged(text), ("SET", self._record_key, last.text)))
+        await self._store_timetable(last, text, now, call)
         await call.wait(shift.stopped, wake_at - self.runner.now())
         return None
+
+    async def _store_timetable(self, own: ScheduleRecord, text: str, now: int, call: Call) -> None:
+        """Replace the stored *text* with our *own* record, and log a due time that this drops."""
+        stored = parse_schedule_record(self._record_key, text)
+        if own == stored:
+            return
+        command = ("SET", self._record_key, own.text)
+        reply = await offer(call.transact(self._unchanged(text), command))
+        if reply is None or reply.result is None or stored.next_due is None:
+            return
+        dropped = min(stored.next_due, self._times.first_after(stored.covered_until))
+        if dropped <= now:
+            moment = self._times.moment(dropped)
+            log.warning(
+                "the times of the job %r have changed: it is not run for %s", self.key, moment
+            )
 
     async def _next_attempt(self, dead: ScheduleRecord) -> ScheduleRecord:
         """Return the record that repeats the run of a *dead* process, or that gives the run up."""
@@ -301,6 +318,8 @@ class BaseSchedule(KeyedRecipe):
             return
         assert run.began is not None, "this process has written the record"
         result = run
+        # Only a task can be cancelled. In a thread, even a CancelledError is the job's own.
+        job_errors = (Exception, SystemExit) if self.is_async else (BaseException,)
         due = self._times.moment(run.due)
 
         async def work() -> None:
@@ -309,7 +328,7 @@ class BaseSchedule(KeyedRecipe):
             try:
                 await self._call_job(partial(shift.job, due, hold.token))
                 result = replace(run, outcome="done")
-            except (Exception, SystemExit) as error:  # noqa: BLE001 - a job may raise anything
+            except job_errors as error:
                 log.exception("the job %r for %s raised an exception", self.key, due)
                 # Python refuses new threads while it exits. That is a way to die.
                 if not (is_exiting() and isinstance(error, RuntimeError)):
