@@ -93,7 +93,7 @@ def test_a_slow_cluster_serves_a_crowd_and_recovers(processes, callers):
     answered_at = []
 
     async def keep_writing(store):
-        while now() < 60:
+        while now() < 80:
             with suppress(ClientError):
                 await store.set("k", "v", timeout_seconds=5)
                 answered_at.append(now())
@@ -105,7 +105,7 @@ def test_a_slow_cluster_serves_a_crowd_and_recovers(processes, callers):
 
         await asyncio.gather(*map(keep_writing, stores * callers))
 
-        assert sum(at > 50 for at in answered_at) > 0.5 * 10 / REQUEST_SECONDS
+        assert sum(at > 60 for at in answered_at) > 0.5 * 20 / REQUEST_SECONDS
         assert all(await asyncio.gather(*(store.set("k", "v") for store in stores)))
 
     run(main())

@@ -371,7 +371,7 @@ def test_a_slow_cluster_gets_more_time_in_each_round(scene: Scene) -> None:
     assert scene.clock.time - began == pytest.approx(3 * 2 + 3 * 5, abs=0.1)
 
 
-def test_calls_stay_with_one_server_while_all_servers_are_slow(scene: Scene) -> None:
+def test_calls_stay_longer_with_a_server_while_all_servers_are_slow(scene: Scene) -> None:
     """Short calls still try each server, and so do all calls after a quick answer."""
 
     def servers_tried(seconds: float) -> int:
@@ -383,9 +383,20 @@ def test_calls_stay_with_one_server_while_all_servers_are_slow(scene: Scene) -> 
             server.plans.clear()
         return sum(bool(server.asked) for server in scene.cluster.servers.values())
 
-    assert [servers_tried(seconds) for seconds in (2, 5, 5, 5, 2)] == [3, 3, 1, 1, 3]
+    assert [servers_tried(seconds) for seconds in (2, 5, 5, 5, 2)] == [3, 3, 2, 2, 3]
     assert isinstance(scene.execute("SET", "x"), Chosen)
     assert servers_tried(5) == 3
+
+
+def test_a_server_that_stays_silent_after_an_outage_fails_no_call(scene: Scene) -> None:
+    """The outage has looked like an overload."""
+    servers = scene.session.servers
+    servers.are_slow = True
+    scene.cluster.servers[servers.preferred].is_hung = True
+
+    outcome = finish(scene.session.execute(("SET", "x"), deadline=scene.clock.time + 5))
+
+    assert isinstance(outcome, Chosen)
 
 
 @pytest.mark.parametrize("plan, done", [(LOSE, 1), (HANG, 0), (b"-UNKNOWN no idea\r\n", 0)])

@@ -39,6 +39,8 @@ A call with less time than this, such as the renewal of a short lease, still tri
 """
 SLOW_PATIENCE_SECONDS = 5.0
 """How long to wait for each server while the servers count as slow."""
+SLOW_SHARE_MAX = 0.8
+"""The most of a call's time that one slow server gets. It may be silent, and the next one quick."""
 QUICK_ANSWER_SECONDS = 0.3
 """After an answer within this time, the servers no longer count as slow."""
 
@@ -141,7 +143,7 @@ class Servers:
         """
         Whether the servers seem to be overloaded, all of them.
 
-        A call then stays with its server. Changing servers would only add a handshake to the load.
+        A call then stays longer with its server, because each change adds a handshake to the load.
         """
         self.explain: Callable[[], str] = str
         """Returns what else is known about an outage, for the error of a call; often nothing."""
@@ -293,7 +295,8 @@ class Attempts:
         now = self.seconds()
         total_seconds = self.deadline - self._began_at
         if self.servers.are_slow and total_seconds >= SLOW_ROUND_SECONDS:
-            seconds = max(self.patience, SLOW_PATIENCE_SECONDS)
+            patience = max(self.patience, SLOW_PATIENCE_SECONDS)
+            seconds = min(patience, SLOW_SHARE_MAX * total_seconds)
         else:
             share = (self.deadline - now) / len(untried)
             # Ever shorter attempts would each cost a slow server a handshake, and all fail.
