@@ -7,7 +7,6 @@ import pytest
 from tests.client.cluster import HANG, A, SocketCluster
 from tests.client.test_coalescing import run
 
-from multipaxos.client.pool import CONNECTION_COST
 from multipaxos.recipes import AsyncLock
 from multipaxos.recipes.calls import CALLS_MAX
 
@@ -39,7 +38,7 @@ def test_a_renewal_passes_a_thousand_calls_that_hang() -> None:
         server, held = cluster.servers[A], AsyncLock(store, key="held", lease_seconds=1000)
         await held.acquire()
         # The crowd also uses up the budget for connections.
-        store._pool.budget = (CALLS_MAX - 1) * CONNECTION_COST  # noqa: SLF001
+        store._pool.budget = CALLS_MAX - 1  # noqa: SLF001
         server.plans += [HANG] * CALLS_MAX
         locks = [AsyncLock(store, key=str(number)) for number in range(1000)]
         crowd = [asyncio.create_task(lock.acquire(timeout_seconds=150)) for lock in locks]

@@ -23,7 +23,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from multipaxos.client.errors import ClientError, ClosedError, NotReachableError
 from multipaxos.client.master_route import MasterRoute
-from multipaxos.client.servers import SLOW_ROUND_SECONDS, Servers
+from multipaxos.client.servers import Servers
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import Shell
 from multipaxos.system.clock import boot_seconds
@@ -36,10 +36,12 @@ SESSIONS_MAX = 100
 The maximum number of sessions that a pool opens for requests. Each session has a connection, and by
 default macOS allows a process only 256 open files.
 """
-CONNECTION_COST = 20
-"""How many answered requests pay for one new connection."""
-BUDGET_MAX = 8 * CONNECTION_COST
-"""The budget of a new pool, and the most that a pool can save."""
+BUDGET_MAX = 8
+"""How many connections a new pool may open at once, and the most that a pool can save up."""
+ANSWERS_PER_CONNECTION = 10
+"""A pool earns a connection once each busy session has had this many answers, much as in TCP."""
+LATE_SECONDS = 2.5
+"""A waiting call is late once it has less time left than this, and less than half of its time."""
 
 
 @dataclass(slots=True)
@@ -52,9 +54,9 @@ class _Waiter:
     """
 
     deadline: float
-    half_time: float
+    late_at: float
     """
-    When half of its time is over. From then on, the call with the most time is served instead.
+    From this time on, it opens no connection, and other calls overtake it.
 
     Otherwise each call of a long queue would be sent just before its timeout, and none answered.
     """
@@ -92,9 +94,11 @@ class Pool:
     """All the sessions that :meth:`run` uses for requests, whether busy or idle."""
     waiters: deque[_Waiter] = field(default_factory=deque)
     """The calls that wait for a session, in the order of their deadlines."""
+    late_waiters: deque[_Waiter] = field(default_factory=deque)
+    """The waiting calls that get a session only if no other call wants it."""
     deadlines: WeakKeyDictionary[ClientSession, float] = field(default_factory=WeakKeyDictionary)
     """The deadline of each busy session."""
-    budget: int = BUDGET_MAX
+    budget: float = BUDGET_MAX
     connect_error: NotReachableError | None = None
     """Why the last call reached no server. The calls that wait in vain raise it too."""
     idle: list[ClientSession] = field(default_factory=list)
@@ -125,6 +129,7 @@ class Pool:
         self.lock = threading.RLock()
         self.sessions = WeakSet(self.idle)
         self.waiters = deque()
+        self.late_waiters = deque()
         self.deadlines = WeakKeyDictionary()
         self.budget = BUDGET_MAX
 
@@ -173,12 +178,12 @@ class Pool:
             session = self.make()
             self.sessions.add(session)
         if session.must_connect:
-            self.budget = max(0, self.budget - CONNECTION_COST)
+            self.budget = max(0, self.budget - 1)
         self.deadlines[session] = deadline
         return session
 
     def _may_connect(self, deadline: float) -> bool:
-        if self.budget >= CONNECTION_COST:
+        if self.budget >= 1:
             return True
         # One call must always be able to try. And calls that have far more time are not worth
         # waiting for, because they may stay at a silent server until after this deadline.
@@ -191,7 +196,8 @@ class Pool:
                 return session
             shell = next(iter(self.sessions)).shell
             half_time = (self.seconds() + deadline) / 2
-            waiter = _Waiter(deadline, half_time, shell.new_event())
+            late_at = max(half_time, deadline - LATE_SECONDS)
+            waiter = _Waiter(deadline, late_at, shell.new_event())
             insort(self.waiters, waiter, key=attrgetter("deadline"))
         try:
             if not self.is_closed:
@@ -222,28 +228,27 @@ class Pool:
     def _release(self, session: ClientSession) -> None:
         with self.lock:
             if session.server is not None:
-                self.budget = min(self.budget + 1, BUDGET_MAX)
+                earned = 1 / (ANSWERS_PER_CONNECTION * max(1, len(self.deadlines)))
+                self.budget = min(self.budget + earned, BUDGET_MAX)
                 self.connect_error = None
             self.deadlines.pop(session, None)
             self.idle.append(session)
             self._serve_waiters()
 
     def _serve_waiters(self) -> None:
-        while self.waiters:
-            first = self.waiters[0]
-            is_overloaded = not first.has_left and self.seconds() > first.half_time
-            place = -1 if is_overloaded else 0
-            waiter = self.waiters[place]
-            if not waiter.has_left:
-                # A slow server would finish the handshake only after a late call has given up.
-                last_chance = max(waiter.half_time, waiter.deadline - SLOW_ROUND_SECONDS)
-                is_too_late = self.seconds() > last_chance
-                may_connect = not is_too_late and self._may_connect(waiter.deadline)
-                waiter.session = self._take(waiter.deadline, may_connect=may_connect)
-                if waiter.session is None:
-                    return
-                waiter.event.set()
-            del self.waiters[place]
+        while self.waiters and self.seconds() > self.waiters[0].late_at:
+            self.late_waiters.append(self.waiters.popleft())
+        for queue in (self.waiters, self.late_waiters):
+            while queue and (queue[0].has_left or self._serve(queue[0])):
+                queue.popleft()
+
+    def _serve(self, waiter: _Waiter) -> bool:
+        """Give *waiter* a session, if there is one for it; return whether there was."""
+        may_connect = self.seconds() <= waiter.late_at and self._may_connect(waiter.deadline)
+        waiter.session = self._take(waiter.deadline, may_connect=may_connect)
+        if waiter.session is not None:
+            waiter.event.set()
+        return waiter.session is not None
 
     def make(self) -> ClientSession:
         """Return a new session that is closed when this pool is."""
@@ -293,7 +298,8 @@ class Pool:
         with self.lock:
             self.is_closed = True
             shells = tuple(self.shells)
-            while self.waiters:
-                self.waiters.pop().event.set()
+            for queue in (self.waiters, self.late_waiters):
+                while queue:
+                    queue.pop().event.set()
         for shell in shells:
             shell.close()
