@@ -342,6 +342,7 @@ INTERNAL = frozenset(
         "BEHIND_SECONDS_MAX",
         "BACKOFF_SHARE_MAX",
         "BUDGET_MAX",
+        "SLOW_SHARE_MAX",
         "HOLD_UP_SECONDS_MAX",
         "SCHEDULE_RECORD_CHARACTERS_MAX",
         "CONNECTIONS_MAX",
