@@ -30,6 +30,7 @@ from multipaxos.cli.statuses import Found, answered, ask_all, newest_of, release
 from multipaxos.cli.targets import Targets, cluster_options
 from multipaxos.cli.valkey_status import in_words, with_keepers
 from multipaxos.client import ClientError, OtherServerError
+from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.register import Register
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, SERVES_STYLE, WAITS_STYLE, uid_style
@@ -47,8 +48,9 @@ def status(targets: Targets, uids: tuple[str, ...], check: bool) -> None:
     """
     Show each server's log position, value, master, lease, proposals and release, or only SERVER's.
 
-    "link" is the newest log entry; "promised" and "accepted" refer to the next one. Any Valkeys and
-    alarms are listed below. A server that cannot be asked is judged by what the others hear.
+    "link" is the newest log entry; "promised" and "accepted" refer to the next one. The sizes of
+    the databases, any Valkeys and alarms are listed below. A server that cannot be asked is judged
+    by what the others hear.
 
     Exit code 0: at least one of these servers answered. Exit code 1: none did, they belong to
     different clusters ("chains") or to a replaced one, or --check cannot tell. Exit code 3, only
@@ -97,7 +99,23 @@ def lines_of(found: Found, width: int) -> list[Text]:
         *wrapped(releases_in_words(found), "", width),
     ]
     upgrade = wrapped(unfinished_upgrade(found), WAITS_STYLE, width)
-    return [*lines, *upgrade, *_valkey_lines(found), *alarm_lines(found, width)]
+    sizes = wrapped(_database_sizes(found), "", width)
+    return [*lines, *upgrade, *sizes, *_valkey_lines(found), *alarm_lines(found, width)]
+
+
+def _database_sizes(found: Found) -> str:
+    statuses = [each for each in answered(found).values() if "database_bytes" in each]
+    if not statuses:
+        return ""
+    sizes = newest_of(statuses)["database_bytes"]
+    listed = ", ".join(f"database {number} has {_size(size)}" for number, size in sizes.items())
+    return listed and f"Size: {listed}."
+
+
+def _size(size_bytes: int) -> str:
+    if size_bytes < MIB:
+        return f"{size_bytes:,} bytes"
+    return f"{size_bytes / MIB:,.1f} MiB"
 
 
 def _valkey_lines(found: Found) -> Iterator[Text]:

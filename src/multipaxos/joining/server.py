@@ -40,6 +40,7 @@ def serve(directory: Path, order: Mapping[str, Any], status: ServerStatus, locks
         log_format="json",
         is_quiet=True,
         is_brief=True,
+        protects_database_0=True,
         # A developer who stops the program and then deletes its data wants a fresh start.
         rescues_state=lambda: not settings.is_private or locks.has_users(),
     )

@@ -92,6 +92,8 @@ class ServerOptions:
     """Whether all servers keep their state in *directory*, so that the first may found for all."""
     rescues_state: Callable[[], bool] = lambda: True
     """Tells whether to write the state from memory to a new directory, if its file is deleted."""
+    protects_database_0: bool = False
+    """Whether a small database 0 takes writes although the other databases fill the cluster."""
     owns_process: bool = False
     """
     Whether the server has its process to itself; False if it is embedded in another program.

@@ -101,6 +101,12 @@ class SizedState:
     others: Mapping[int, Share] = field(default_factory=dict)
     """The size and the index of special keys of each non-empty database except 0, by number."""
 
+    def bytes_of(self, database: int) -> int:
+        """Return the size of *database*."""
+        if database:
+            return self.others.get(database, NO_SHARE).bytes
+        return self.bytes - sum(share.bytes for share in self.others.values())
+
     def notable_of(self, database: int) -> Notable:
         """Return the index of *database*."""
         return self.others.get(database, NO_SHARE).notable if database else self.notable

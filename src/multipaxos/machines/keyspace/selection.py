@@ -78,6 +78,13 @@ class Selection(Draft):
             yield key
         self.select(own)
 
+    def growth_of(self, database: int) -> int:
+        """Return by how many bytes *database* has grown."""
+        own = self.select(database)
+        growth = self.growth - self._elsewhere
+        self.select(own)
+        return growth
+
     def shares_after(self, before: SizedState) -> Mapping[int, Share]:
         """
         Return the current size and index of special keys of each non-empty database except 0.
@@ -100,14 +107,9 @@ class Selection(Draft):
         self.select(own)
 
     def _growth_if_emptied(self) -> int:
-        sized = self._sized
-        if sized is None:
-            size = size_of(only(self._before, 0))
-        elif self.database:
-            size = sized.others.get(self.database, NO_SHARE).bytes
-        else:
-            size = sized.bytes - sum(share.bytes for share in sized.others.values())
-        return self._elsewhere - size
+        if self._sized is None:
+            return self._elsewhere - size_of(only(self._before, 0))
+        return self._elsewhere - self._sized.bytes_of(self.database)
 
     def _joined(self, finished: Mapping[int, Entries | None]) -> Entries | None:
         """

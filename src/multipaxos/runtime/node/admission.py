@@ -49,7 +49,7 @@ from multipaxos.runtime.node.dates import dated_anew
 from multipaxos.runtime.node.estimates import FREE, Estimate, dry_run, estimate_of
 from multipaxos.runtime.node.long_reads import MAY_BE_LOCAL, LongReads
 from multipaxos.runtime.node.older_chains import ERASES_VALKEY, erases_valkey
-from multipaxos.runtime.node.reserve import with_reserve
+from multipaxos.runtime.node.reserve import PROTECTED_PART, with_reserve
 from multipaxos.runtime.node.turns import Turns
 from multipaxos.system.memory import Headroom, memory_bytes
 from multipaxos.thresholds import (
@@ -116,6 +116,7 @@ class Admission:
         itself.
         """
         self.headroom = Headroom(memory_bytes())
+        self.protects_database_0 = False
         self.peer_commands: PeerCommands | None = None
         """Set if the state machine is a user's own."""
         self._held_max = min(HELD_BYTES_MAX, memory_bytes() // 2)
@@ -155,13 +156,34 @@ class Admission:
             return
         if self.peer_commands and not self._suits_peers(request, is_divisible=is_divisible):
             return
-        is_near_limit = not is_read and self._is_near_limit()
-        estimate = estimate_of(self._replica, command, self._stopwatch, is_near_limit=is_near_limit)
+        if not is_read and self._is_near_limit():
+            estimate = estimate_of(
+                self._replica,
+                command,
+                self._stopwatch,
+                is_near_limit=True,
+                protected_bytes=self.protected_bytes(),
+            )
+        else:
+            estimate = estimate_of(self._replica, command, self._stopwatch)
         if estimate is FREE and not self._costly:
             self._on_admitted(request)
         else:
             turns = self._reads if is_read else self._writes
             self._schedule(turns, request, estimate, is_divisible=is_divisible)
+
+    def limit_bytes(self) -> int:
+        """Return the lower of the quota and the size of state that this server has memory for."""
+        quota_bytes = MIB * quota_mib_of(self._replica.snapshot.charter)
+        if not quota_bytes:
+            return self.headroom.state_bytes_max
+        return min(quota_bytes, self.headroom.state_bytes_max)
+
+    def protected_bytes(self) -> int:
+        """Return the size to which database 0 may grow, however large the other databases are."""
+        if not self.protects_database_0:
+            return 0
+        return int(PROTECTED_PART * self.limit_bytes())
 
     def conclude_read(self, request_id: RequestID, read: Command, outcome: Outcome) -> None:
         """Report the *outcome* of *read*; or if that says that it takes long, start it again."""
@@ -265,7 +287,14 @@ class Admission:
             self._propose(request, estimate)
         else:
             work_max = work_allowed(replica.machine, command)
-            attempt = dry_run(replica, command, work_max, self._held_max, finds_shares=True)
+            attempt = dry_run(
+                replica,
+                command,
+                work_max,
+                self._held_max,
+                finds_shares=True,
+                protected_bytes=self.protected_bytes(),
+            )
             mark = self._marker_of(command)
             # After the dry run, mark() writes into the request how far it may exceed the quota.
             # That runs in the thread too, because it recomputes the request's size, which would

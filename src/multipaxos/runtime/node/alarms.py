@@ -13,7 +13,7 @@ from multipaxos.chain.replicated_value import BaseReplicatedValue
 from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.runtime.node.health import SLOW_SAVE_SECONDS, DiskSpace, Health, disk_space_at
-from multipaxos.runtime.node.status import phase
+from multipaxos.runtime.node.status import database_sizes, phase
 from multipaxos.runtime.peers.arrivals import Refusal
 from multipaxos.strategies.comparison import differing_peers
 
@@ -131,12 +131,18 @@ def _full_state(replica: BaseReplicatedValue, bytes_max: int) -> Iterator[tuple[
     quota_mib = quota_mib_of(replica.snapshot.charter)
     if quota_mib and used_mib > FULL_PART * quota_mib:
         said = f"has a state of {used_mib:.1f} MiB, and a quota of {quota_mib} MiB"
-        yield "MultipaxosQuotaNearlyReached", said
+        yield "MultipaxosQuotaNearlyReached", said + _largest_database(replica)
     if used_mib > FULL_PART * bytes_max / MIB:
-        yield (
-            "MultipaxosMemoryNearlyFull",
-            f"has a state of {used_mib:.1f} MiB, and memory for one of {bytes_max // MIB} MiB",
-        )
+        said = f"has a state of {used_mib:.1f} MiB, and memory for one of {bytes_max // MIB} MiB"
+        yield "MultipaxosMemoryNearlyFull", said + _largest_database(replica)
+
+
+def _largest_database(replica: BaseReplicatedValue) -> str:
+    sizes = database_sizes(replica)
+    if not sizes:
+        return ""
+    largest = max(sizes, key=lambda number: sizes[number])
+    return f"; database {largest} is the largest, with {sizes[largest] / MIB:.1f} MiB"
 
 
 def _slow_saves(saves: Mapping[bool, int]) -> Iterator[tuple[str, str]]:

@@ -100,6 +100,7 @@ def estimate_of(
     stopwatch: Callable[[], float],
     *,
     is_near_limit: bool = False,
+    protected_bytes: int = 0,
 ) -> Estimate:
     """
     Estimate the cost of *request* quickly.
@@ -123,7 +124,14 @@ def estimate_of(
     if is_near_limit or not _SPENDING.isdisjoint(map(itemgetter(0), conditions + commands)):
         work_max = min(WORK_UNDER_WAY, DRY_RUN_WORK * len(conditions + commands))
         deadline = stopwatch() + DRY_RUN_SECONDS
-        attempt = dry_run(replica, request, work_max, inf, finds_shares=is_near_limit)
+        attempt = dry_run(
+            replica,
+            request,
+            work_max,
+            inf,
+            finds_shares=is_near_limit,
+            protected_bytes=protected_bytes,
+        )
         estimate = abandoning(lambda: stopwatch() > deadline).run(attempt)
     state = replica.snapshot.value
     characters = _element_characters(state, commands)
@@ -139,6 +147,7 @@ def dry_run(
     held_max: float,
     *,
     finds_shares: bool,
+    protected_bytes: int = 0,
 ) -> Callable[[], Estimate]:
     """
     Return a function that measures the cost of *request* by trying it on the present state.
@@ -146,7 +155,7 @@ def dry_run(
     Any thread may call that function. It gives up after *work_max* units of work, if a command
     holds more than *held_max* bytes, or when its caller aborts it through ``abandoning``. If
     *finds_shares* is true, it also computes :attr:`Estimate.shares`: how far the request may exceed
-    the quota.
+    the quota. Database 0 may always grow to *protected_bytes*.
     """
     whole, first = replica.machine, replica.snapshot.tally()
     machine = cast("KeyedMachine", inner(whole.at(replica.time_to_read_at())))
@@ -164,7 +173,7 @@ def dry_run(
                 run(machine, keys, step)
                 if finds_shares:
                     named = whole.keys_of_all([step]) or ()
-                    shares.append(share_of(before.state, keys, commands_of(step), named))
+                    shares.append(share_of(before, keys, commands_of(step), named, protected_bytes))
                     before = sized_state_after(machine, before, keys)
             except (TooCostlyError, AbandonedError):
                 return Estimate(

@@ -182,6 +182,7 @@ class Node:
             trace=observer if observer.sinks else None,
             stopwatch=clock.seconds,
         )
+        self.requests.admission.protects_database_0 = options.protects_database_0
         if not self.machine.is_built_in:
             commands = PeerCommands(replica, self._notify, self.contact.peers_gone)
             self.requests.admission.peer_commands = commands

@@ -22,13 +22,14 @@ from multipaxos.machines.commands.publishing import PUBLISHING
 from multipaxos.machines.execution.pipelined import inner
 from multipaxos.machines.keyed import KeyedMachine
 from multipaxos.machines.keyspace.additions import split_additions, with_additions
+from multipaxos.machines.keyspace.databases import split_name
 from multipaxos.machines.keyspace.lock_records import SCHEDULE_RECORD
-from multipaxos.machines.keyspace.quota import MIB
+from multipaxos.machines.keyspace.quota import MIB, SizedState
 from multipaxos.machines.keyspace.selection import Selection
 from multipaxos.machines.pipelines import NAMES, PIPELINE, each_in, measured
 from multipaxos.machines.reserve.job_queues import Stage
 from multipaxos.machines.reserve.movement import Movement, movement_in, stage_in
-from multipaxos.machines.state_machine import Command, State, StateMachine
+from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.machines.version_gates import Since
 
 NOTHING = 0.0
@@ -37,6 +38,14 @@ HALF = 0.5
 """The share of the reserve for a write that may be a producer's or a worker's."""
 ALL = 1.0
 """The share of the reserve for a worker's write."""
+UNLIMITED = 2.0**20
+"""
+The share for a write that leaves database 0 small, if the server protects that database.
+
+The other databases may have used up the reserve, or far more if a limit was lowered.
+"""
+PROTECTED_PART = 0.25
+"""A protected database 0 can always grow to this fraction of the limit."""
 RESERVE_MIB_MIN = 64
 """
 The minimum size of the reserve, in MiB.
@@ -49,20 +58,36 @@ SCHEDULE_RECORD_CHARACTERS_MAX = 4096
 
 
 def share_of(
-    before: State, after: Selection, commands: Sequence[Command], keys: Sequence[str]
+    before: SizedState,
+    after: Selection,
+    commands: Sequence[Command],
+    keys: Sequence[str],
+    protected_bytes: int,
 ) -> float:
     """
     Return the fraction of the reserve that *commands* may use.
 
     The fraction depends on how a dry run of the commands changed *keys*. *before* is the state
-    before the dry run, and *after* shows the keys after it.
+    before the dry run, and *after* shows the keys after it. Database 0 may always grow to
+    *protected_bytes*.
     """
+    if protected_bytes and _writes_only_database_0(after, keys):
+        size = before.bytes_of(0) + after.growth_of(0)
+        if size < protected_bytes:
+            return UNLIMITED
     if _records_scheduled_run(commands):
         return ALL  # The job may be the one that cleans up.
-    stage, movement = stage_in(before, after, commands, keys), movement_in(before, after, keys)
+    stage = stage_in(before.state, after, commands, keys)
+    movement = movement_in(before.state, after, keys)
     if stage in (Stage.UNDER_WAY, Stage.RESULT) or movement is Movement.PASSES_ON:
         return ALL
     return NOTHING if stage is Stage.NEW and movement is Movement.ADDS else HALF
+
+
+def _writes_only_database_0(after: Selection, keys: Sequence[str]) -> bool:
+    # A write to another database may grow it in the real run, even if it has not in the dry run.
+    names_other_database = any(split_name(key)[0] for key in keys)
+    return not names_other_database and after.growth <= after.growth_of(0)
 
 
 def _records_scheduled_run(commands: Sequence[Command]) -> bool:

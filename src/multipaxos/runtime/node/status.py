@@ -15,6 +15,7 @@ from multipaxos.chain.succession import predecessor_of
 from multipaxos.configuration.address import Address, address_or_none
 from multipaxos.configuration.config import Config
 from multipaxos.machines.charter import Charter
+from multipaxos.machines.keyspace.databases import key_counts
 from multipaxos.machines.keyspace.pages import HEAD
 from multipaxos.runtime.node.majority import link_at
 from multipaxos.runtime.node.operator_log import release
@@ -101,8 +102,15 @@ def of_size(replica: BaseReplicatedValue, state_bytes_max: int) -> dict[str, obj
     return {
         "quota_used_bytes": replica.snapshot.tally().bytes,
         "memory_for_state_bytes": state_bytes_max,
+        "database_bytes": database_sizes(replica),
         "valkeys": [] if is_dismissed(replica) else valkeys_of(replica),
     }
+
+
+def database_sizes(replica: BaseReplicatedValue) -> dict[int, int]:
+    """Return the size in bytes of each database that has keys."""
+    sized = replica.snapshot.tally()
+    return {number: sized.bytes_of(number) for number in key_counts(replica.snapshot.value)}
 
 
 def valkeys_of(replica: BaseReplicatedValue) -> list[dict[str, Any]]:

@@ -250,8 +250,13 @@ class ScriptRunner:
         """
         server, sized = self._server, before.tally()
         machine, began_at = server.replica.machine, server.driver.clock.seconds()
-        limit = server.requests.admission.headroom.limit(sized.bytes)
-        settlement = Settlement(machine, quota_mib=quota_mib_of(before.charter), limit=limit)
+        admission = server.requests.admission
+        settlement = Settlement(
+            machine,
+            quota_mib=quota_mib_of(before.charter),
+            limit=admission.headroom.limit(sized.bytes),
+            protected_bytes=admission.protected_bytes(),
+        )
         batch = Batch(
             [Run(task, self._cache.sources_of(task)) for task in tasks],
             cast("KeyedMachine", inner(machine).at(time)),

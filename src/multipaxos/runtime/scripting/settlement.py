@@ -38,12 +38,14 @@ class Settlement:
     that belongs to the server's main thread.
     """
 
-    def __init__(self, machine: StateMachine, *, quota_mib: int, limit: Limit) -> None:
+    def __init__(
+        self, machine: StateMachine, *, quota_mib: int, limit: Limit, protected_bytes: int
+    ) -> None:
         """
         Prepare to compute effects, subject to two limits on the size of the stored data.
 
         *quota_mib* is the cluster's quota in MiB, or 0 for none. *limit* is the size that this
-        server's memory allows.
+        server's memory allows. Database 0 may always grow to *protected_bytes*.
         """
         self.effects: dict[Run, tuple[Command, Command, Application | None]] = {}
         """
@@ -54,6 +56,7 @@ class Settlement:
         3. The result of applying that transaction, or None if it was not applied in advance.
         """
         self._machine, self._quota_mib, self._limit = machine, quota_mib, limit
+        self._protected_bytes = protected_bytes
         self._characters_left = LINK_CHARACTERS
 
     def settle(self, run: Run) -> SizedState | None:
@@ -73,7 +76,7 @@ class Settlement:
             run.stop = run.stop or Stop.COALESCED
         if run.stop is None and is_at_limit and keys.growth > 0:
             named = machine.keys_of_all(keys.writes) or ()
-            share = share_of(keys.before.state, keys, keys.writes, named)
+            share = share_of(keys.before, keys, keys.writes, named, self._protected_bytes)
             if keys.before.bytes + keys.growth > self._limit.bytes + share * self._limit.reserve:
                 run.stop = Stop.SERVER_MEMORY
         command = measured(

@@ -36,10 +36,8 @@ from multipaxos.front_end.requests.interface import OnOutcome
 from multipaxos.front_end.rights import Rights
 from multipaxos.front_end.role import Role
 from multipaxos.front_end.statistics import Statistics
-from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.commands.publishing import can_publish, may_publish
 from multipaxos.machines.execution.pipelined import inner
-from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.machines.pipelines import knows_watches
 from multipaxos.machines.state_machine import Command, StateMachine
 from multipaxos.runtime.node.node import Node
@@ -153,8 +151,8 @@ class ServerBackEnd:
             case "INFO":
                 return self.info_reply(question, caller, self.role())
             case "CONFIG":
-                quota = str(MIB * quota_mib_of(node.replica.snapshot.charter))
-                return config_reply(question.words, self.port.rules, caller, maxmemory=quota)
+                limit = str(node.requests.admission.limit_bytes())
+                return config_reply(question.words, self.port.rules, caller, maxmemory=limit)
             case "PUBSUB":
                 return describe(self.census, question, rights)
             case "WAIT":

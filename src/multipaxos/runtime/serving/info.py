@@ -16,6 +16,7 @@ from multipaxos.machines.charter import quota_mib_of
 from multipaxos.machines.keyspace.databases import key_counts
 from multipaxos.machines.keyspace.quota import MIB
 from multipaxos.runtime.node.node import Node
+from multipaxos.runtime.node.status import database_sizes
 from multipaxos.runtime.serving.waiters import Waiters
 from multipaxos.strategies.expiry import Expiring
 from multipaxos.system.clock import wall_microseconds
@@ -51,7 +52,7 @@ def info_of(server: Node, port: PortContext, waiters: Waiters, role: Role) -> In
             "mem_fragmentation_ratio": "1.00",
             **_sizes(used_memory_peak=usage.peak_bytes, total_system_memory=memory_bytes()),
             "used_memory_dataset": state_bytes,
-            **_sizes(maxmemory=quota_bytes),
+            **_sizes(maxmemory=server.requests.admission.limit_bytes()),
             "maxmemory_policy": EVICTION_POLICY,
             "number_of_cached_scripts": len(port.back_end.scripts.cache),
             "number_of_functions": 0,
@@ -87,6 +88,7 @@ def info_of(server: Node, port: PortContext, waiters: Waiters, role: Role) -> In
             "queue_length": len(replica.queue),
             "quota_used_bytes": state_bytes,
             "quota_bytes": quota_bytes,
+            **{f"database_{n}_bytes": size for n, size in database_sizes(replica).items()},
         },
     }
     return with_clients(sections, port)
