@@ -160,3 +160,42 @@ print("reply:", redis.Redis.from_url(url, socket_timeout=None).incr("key"))
 
     assert "cannot start the proxy of redis_url: [Errno 30] Read-only" in printed
     assert "reply: 1" in printed
+
+
+CACHE = """
+import os
+store = join()
+print(redis_url(store, database=2, cache_mib=1), "is the URL")
+for wrong in (None, 2, 0, True, "64", float("nan")):
+    try:
+        redis_url(store, database=2, cache_mib=wrong)
+    except BadArgumentError as error:
+        print("refused:", error)
+if os.fork() == 0:
+    print("forked")
+signal.pause()
+"""
+
+
+def test_a_cache_is_trimmed_also_by_a_forked_worker_and_through_a_new_proxy(machine):
+    """No other database loses a key."""
+    program = machine.start("-c", BEGIN + CACHE, peers=alone(machine))
+    program.wait_for("forked")
+    cache = re.search(r"redis://\S+", program.printed)[0]
+    other = cache.removesuffix("2") + "1"
+
+    def fill(url):
+        pairs = [word for number in range(300) for word in (b"\xff%d" % number, "x" * 10_000)]
+        until(lambda: ask(url, "MSET", *pairs) is True)
+
+    fill(other)
+    fill(cache)
+    until(lambda: ask(cache, "DBSIZE") in range(50, 104))
+    program.process.kill()
+    os.kill(machine.proxies()[0], signal.SIGKILL)
+    fill(cache)
+    until(lambda: ask(cache, "DBSIZE") in range(50, 104))
+
+    assert ask(other, "DBSIZE") == 300
+    assert program.printed.count("give it a database of its own") == 2
+    assert program.printed.count("must be a positive number") == 4

@@ -16,5 +16,6 @@ Reading order:
    the configuration and the keys, ``tls`` connects, and ``relay`` passes the server's log on.
 6. ``readiness``: the check behind ``multipaxos ready``.
 7. For ``redis_url``, ``proxy_supervisor`` keeps a second background process, ``proxy``, running.
+   ``eviction`` keeps a cache within its size.
 8. ``isolation``: the private cluster of a test run.
 """

@@ -29,6 +29,8 @@ CONFIG, LOG, STATUS, OWNER = "cluster.toml", "server.log", "server.note", "repli
 """The names of the files. The owner is the entry to which the directory belongs."""
 PROXY_LOCKS = "proxy.lock"
 """A second file of locks, in which the proxy takes the place of the server."""
+CACHE_LOCKS = "cache.lock"
+"""A third file of locks, with a byte for each database. The holder evicts from that database."""
 CERTIFICATE = "replica.pem"
 """The server's certificate and key. Each start of the server makes new ones."""
 STOPPED_SUFFIX = ".stopped"

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
@@ -94,7 +95,9 @@ def join_async(
     return _join(AsyncValue, lambda tls: AsyncShell(tls.open_streams), read, seconds)
 
 
-def redis_url(store: "Value | AsyncValue", *, database: int = 1) -> str:
+def redis_url(
+    store: "Value | AsyncValue", *, database: int = 1, cache_mib: float | None = None
+) -> str:
     """
     Return a ``redis://`` URL, with a password, for a *database* of the cluster of *store*.
 
@@ -102,7 +105,12 @@ def redis_url(store: "Value | AsyncValue", *, database: int = 1) -> str:
     replica's loopback, which is kept running like a voter's server. The call waits only for the
     proxy's port, and not for the cluster. If the proxy cannot start, the log says why.
 
-    *database* is 1 to 15, because database 0 holds the dicts and locks. Raises BadArgumentError.
+    *database* is 1 to 15, because database 0 holds the dicts and locks.
+
+    *cache_mib* declares the database a cache: while it is larger than that, arbitrary keys are
+    deleted from it, with or without a timeout. By default, nothing is evicted.
+
+    Raises BadArgumentError, also if an earlier call gave this database another *cache_mib*.
     """
     supervisor = next((each for each in [*supervisors.values()] if each.serves(store)), None)
     if supervisor is None:
@@ -112,10 +120,12 @@ def redis_url(store: "Value | AsyncValue", *, database: int = 1) -> str:
             f"database must be a number from 1 to {LAST_DATABASE}, not {database!r}. Database 0 "
             "holds the dicts and locks, which clearing a cache would delete"
         )
+    if cache_mib is not None and not (type(cache_mib) in (int, float) and 0 < cache_mib < inf):
+        raise BadArgumentError(f"cache_mib must be a positive number of MiB, not {cache_mib!r}")
     if is_frozen():
         raise BadArgumentError("a frozen program has no Python with which to start a proxy")
     with _as_bad_arguments():
-        settings = supervisor.start_proxy()
+        settings = supervisor.start_proxy(database, cache_mib)
         return f"redis://:{proxy_passwords(settings)[0]}@{settings.proxy_address}/{database}"
 
 

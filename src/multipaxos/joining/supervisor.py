@@ -17,6 +17,7 @@ from multipaxos.client.pool import Pool
 from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.directory import LOG, RELAY, SERVER, Locks, own_network, read_status
 from multipaxos.joining.entries import Entry, listed
+from multipaxos.joining.eviction import Caches
 from multipaxos.joining.files import write_files
 from multipaxos.joining.identity import (
     NoVoter,
@@ -68,6 +69,7 @@ class Supervisor:
         """Stands for the threads that have not ended."""
         self._children: list[int] = []
         self._proxy = ProxySupervisor(self._directory)
+        self._caches = Caches(self._directory)
         self._has_server = self._is_relay = self._has_launched = False
         self._adopt(settings)
         tell_after_fork(self)
@@ -94,8 +96,11 @@ class Supervisor:
             raise
         except OSError:
             pass  # The store works without a disk. The thread tries again, and logs the reason.
+        if not self._is_used():
+            self._caches.clear()
         if settings != self._settings:
             self._adopt(settings)
+            self._caches.restart(settings)
         self._pools.add(pool)
         self._newest_pool = pool
         self._start_thread()
@@ -105,9 +110,11 @@ class Supervisor:
         pool = getattr(store, "_pool", None)
         return isinstance(pool, Pool) and pool in self._pools and not pool.is_closed
 
-    def start_proxy(self) -> Settings:
+    def start_proxy(self, database: int, cache_mib: float | None) -> Settings:
         """Keep a proxy running from now on, and return its settings. Raises ConfigError."""
+        self._caches.declare(database, cache_mib)
         self._proxy.start(self._settings)
+        self._caches.start(self._settings)
         return self._settings
 
     def stop(self) -> None:
@@ -124,6 +131,7 @@ class Supervisor:
         self._children, self._running, self._is_relay = [], set(), False
         if self._is_used():
             self._start_thread()
+            self._caches.restart(self._settings)
 
     def explain(self) -> str:
         """Say what is wrong with this replica's server, for the error of a call."""
@@ -199,6 +207,7 @@ class Supervisor:
         self._locks.want(None)
         self._locks.release(RELAY)
         self._is_relay = False
+        self._caches.clear()
         return self._proxy.leave() and not self._children
 
     def _note_change(self) -> None:

@@ -1,0 +1,175 @@
+"""
+Keeps a database that ``redis_url`` has declared a cache within its size.
+
+The evictor is an ordinary client of the replica's proxy, so the cluster knows nothing of caches,
+and eviction ends with the last process that asks for it. A lock lets one process of each replica do
+the work. The program may fork at any moment, so the thread uses neither TLS nor the store.
+"""
+
+import logging
+import secrets
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import hiredis
+
+from multipaxos.client.wire import pack
+from multipaxos.configuration.address import ConfigError
+from multipaxos.joining.directory import CACHE_LOCKS, Locks
+from multipaxos.joining.files import proxy_passwords
+from multipaxos.joining.settings import Settings
+from multipaxos.system.clock import boot_seconds
+from multipaxos.system.threads import sleep_for_new_thread, start_daemon
+
+POLL_SECONDS = 0.2
+TIMEOUT_SECONDS = 10.0
+WARNING_SECONDS = 30.0
+"""How long eviction must fail before the log says so."""
+SCAN_COUNT = 5000
+"""The most keys that one round asks for."""
+DELETE_COUNT = 500
+"""The most keys in one DEL. A long write would delay all others."""
+READ_BYTES = 2**16
+
+log = logging.getLogger("multipaxos")
+
+
+def evict_some(call: Callable[..., Any], *, database: int, cursor: int, bytes_max: float) -> int:
+    """
+    Delete some keys if *database* is too large, and return the cursor for the next round.
+
+    *call* runs a command in that database. Raises ConfigError if the server is too old.
+    """
+    lines = call("INFO", "keyspace", "multipaxos").decode().splitlines()
+    fields = dict(line.split(":", 1) for line in lines if ":" in line)
+    if f"db{database}" not in fields:
+        return cursor
+    if f"database_{database}_bytes" not in fields:
+        raise ConfigError("servers before release 0.12.0 do not report the size of a database")
+    size = int(fields[f"database_{database}_bytes"])
+    if size <= bytes_max:
+        return cursor
+
+    key_count = int(fields[f"db{database}"].split(",")[0].removeprefix("keys="))
+    excess_keys = key_count * (size - bytes_max) / size
+    # Only half of them, because the other replicas evict at the same time.
+    count = min(max(1, int(excess_keys / 2)), SCAN_COUNT)
+    next_cursor, keys = call("SCAN", cursor, "COUNT", count)
+    for start in range(0, len(keys), DELETE_COUNT):
+        call("DEL", *keys[start : start + DELETE_COUNT])
+    return int(next_cursor)
+
+
+class Caches:
+    """What this process has declared about the databases of the replica in *directory*."""
+
+    def __init__(self, directory: Path) -> None:
+        self._locks = Locks(directory, CACHE_LOCKS)
+        self._sizes_mib: dict[int, float | None] = {}
+        self._evictors: dict[int, Evictor] = {}
+
+    def declare(self, database: int, cache_mib: float | None) -> None:
+        """Note whether *database* is a cache. Raises ConfigError if an earlier call disagrees."""
+        earlier = self._sizes_mib.setdefault(database, cache_mib)
+        if earlier != cache_mib:
+            raise ConfigError(
+                f"redis_url got cache_mib={earlier} for database {database}, and now "
+                f"cache_mib={cache_mib}. A cache loses keys, so give it a database of its own"
+            )
+
+    def start(self, settings: Settings) -> None:
+        """Start an evictor for each cache that has none."""
+        for database, size_mib in self._sizes_mib.copy().items():
+            if size_mib is None or settings.is_stopped:
+                continue
+            evictor = Evictor(settings, self._locks, database=database, size_mib=size_mib)
+            if self._evictors.setdefault(database, evictor) is evictor:
+                with suppress(RuntimeError):  # Python is exiting.
+                    start_daemon(evictor.run)
+
+    def restart(self, settings: Settings) -> None:
+        """Replace the evictors, after a fork or a change of the *settings*."""
+        self._stop()
+        self.start(settings)
+
+    def clear(self) -> None:
+        """Stop evicting, and forget the declarations."""
+        self._sizes_mib = {}
+        self._stop()
+
+    def _stop(self) -> None:
+        evictors = self._evictors
+        self._evictors = {}
+        for evictor in evictors.values():
+            evictor.is_stopped = True
+
+
+class Evictor:
+    """Evicts from one database, while this process has the lock on the byte with its number."""
+
+    def __init__(self, settings: Settings, locks: Locks, *, database: int, size_mib: float) -> None:
+        self.is_stopped = False
+        self._address = settings.proxy_address.endpoint
+        self._password = proxy_passwords(settings)[0]
+        self._locks = locks
+        self._database = database
+        self._bytes_max = size_mib * 2**20
+        # Otherwise workers that are often replaced would always evict the same keys.
+        self._cursor = secrets.randbits(32)
+        self._warn_at: float | None = boot_seconds() + WARNING_SECONDS
+        # A later patch by gevent must not change these under a real thread.
+        self._sleep = sleep_for_new_thread()
+        self._new_socket = socket.socket
+
+    def run(self) -> None:
+        """Evict until it is stopped."""
+        while not self.is_stopped:
+            try:
+                if self._take_lock():
+                    self._evict_while_locked()
+                self._warn_at = boot_seconds() + WARNING_SECONDS
+            except Exception as error:  # noqa: BLE001 - the cache would grow without a word
+                if self._warn_at is not None and boot_seconds() > self._warn_at:
+                    self._warn_at = None
+                    log.warning("nothing is evicted from database %d: %s", self._database, error)
+            with suppress(OSError):
+                self._locks.release(self._database)
+            self._sleep(POLL_SECONDS)
+
+    def _take_lock(self) -> bool:
+        self._locks.open()
+        return self._locks.take(self._database)
+
+    def _evict_while_locked(self) -> None:
+        with self._new_socket() as connection:
+            connection.settimeout(TIMEOUT_SECONDS)
+            connection.connect(self._address)
+            call = partial(_call, connection)
+            call("AUTH", self._password)
+            call("SELECT", self._database)
+            while not self.is_stopped and self._take_lock():
+                cursor = self._cursor
+                self._cursor = evict_some(
+                    call, database=self._database, cursor=cursor, bytes_max=self._bytes_max
+                )
+                self._warn_at = boot_seconds() + WARNING_SECONDS
+                if self._cursor == cursor:
+                    self._sleep(POLL_SECONDS)
+
+
+def _call(connection: socket.socket, *command: str | bytes | int) -> Any:
+    """Return the reply to *command*. Raises OSError or hiredis.ReplyError."""
+    connection.sendall(pack(*command))
+    reader = hiredis.Reader()
+    while (reply := reader.gets()) is False:
+        received = connection.recv(READ_BYTES)
+        if not received:
+            raise ConnectionError("the proxy has closed the connection")
+        reader.feed(received)
+    if isinstance(reply, hiredis.ReplyError):
+        raise reply
+    return reply
