@@ -1,5 +1,6 @@
 """Long replies, and slow or many clients, cost bounded memory, at the proxy and in the chain."""
 
+import gc
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ from multipaxos.chain.proxy_sessions import NO_SESSIONS, TOO_LONG_TO_KEEP, Proxy
 from multipaxos.front_end.commands.relayed import SUBMITTED_MAX, Answer
 from multipaxos.machines.internal_errors import INTERNAL_ERROR
 from multipaxos.machines.texts.sizes import RESULT_LOST, TOO_LARGE
+from multipaxos.proxy.requests import Submission
 from multipaxos.proxy.upstream import WAITS_TOGETHER
 from multipaxos.runtime.codec.parts import snapshot_from_wire, snapshot_to_wire
 from multipaxos.runtime.serving import relay
@@ -313,3 +315,18 @@ def test_a_subscriber_that_does_not_read_harms_no_other(cluster: Cluster, front:
     cluster.run()
 
     assert (slow.transport.is_open(), len(quick.read())) == (False, 9)
+
+
+def test_an_answered_request_is_freed_without_the_garbage_collector(front: Front) -> None:
+    """A proxy collects rarely, so it would keep thousands of values."""
+    client = front.connect()
+    client.ask("SET first 1")
+    gc.collect()
+    gc.disable()
+    try:
+        client.ask("SET second 2")
+        left = [each.command for each in gc.get_objects() if type(each) is Submission]
+    finally:
+        gc.enable()
+
+    assert not any("second" in command for command in left)

@@ -97,11 +97,12 @@ class Sessions:
         """Queue the command of *submission* under a new id. The next flush will send it."""
         command, sent = submission.command, list[Submit]()
 
+        # It must not refer to the call: that reference cycle would keep the command in memory.
         def make(number: int) -> Submit:
             if not sent:
                 sent.append(self._named(number, command))
                 sent[0].is_divisible = submission.is_divisible
-            if submission.is_withdrawn and call.is_write:
+            if submission.is_withdrawn and is_write:
                 # The write is no longer wanted, so send an empty request under its id. That request
                 # changes nothing, and its answer shows whether an earlier attempt was applied.
                 return replace(sent[0], command=NOTHING, rest=())
