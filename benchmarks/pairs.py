@@ -18,6 +18,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext
+from dataclasses import replace
 from heapq import heappop, heappush
 from itertools import cycle
 from math import sqrt
@@ -35,6 +36,9 @@ from benchmarks.rivals.system import RivalError, running
 
 from multipaxos.instruments.bench.requests import Entry, tape
 
+LOADS = CASES | {
+    "one-wide": replace(CASES["one"], title="1 client writes 4 KiB", content=CASES["wide"].content)
+}
 WARM_UP_SECONDS = 0.5
 FIGURES = ("p50, ms", "p99, ms", "requests/s", "processor, µs")
 
@@ -175,13 +179,13 @@ def main() -> None:
     """Compare the clusters of the command line, and print a table."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("clusters", nargs="+")
-    parser.add_argument("--load", action="append", choices=CASES, help="default: one")
+    parser.add_argument("--load", action="append", choices=LOADS, help="default: one")
     parser.add_argument("--starts", type=int, default=8, choices=range(2, 101), metavar="N")
     parser.add_argument("--turns", type=int, default=40, choices=range(2, 1001), metavar="N")
     parser.add_argument("--seconds", type=float, default=0.03, help="of one turn")
     parser.add_argument("--round-trip", type=float, default=0, metavar="MS")
     options = parser.parse_args()
-    starts: dict[Case, list[list[Turn]]] = {CASES[name]: [] for name in options.load or ["one"]}
+    starts: dict[Case, list[list[Turn]]] = {LOADS[name]: [] for name in options.load or ["one"]}
     if options.round_trip:
         isolate()
     with distance(options.round_trip / 1000) if options.round_trip else nullcontext():

@@ -117,6 +117,8 @@ def test_the_datagram_size_limit_includes_the_seal() -> None:
     spare = DATAGRAM_BYTES_MAX - SEAL_BYTES - len(encode_envelope(catch_up(0)))
 
     server.messenger.send(catch_up(spare))
+    server.attempt.fail()
+    server.reactor.advance(1)
     server.messenger.send(catch_up(spare + 1))
 
     ((datagram, address),) = server.reactor.written

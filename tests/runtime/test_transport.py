@@ -9,7 +9,7 @@ from tests.runtime.test_stream import MEBIBYTE, accept, catch_up, framed, read
 from multipaxos.chain.messages import Envelope
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.peers.arrivals import Refusal
-from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX
+from multipaxos.runtime.peers.frames import UNFRAGMENTED_BYTES
 from multipaxos.runtime.peers.stream_sender import (
     PROOF_SECONDS,
     RETRY_SECONDS_MAX,
@@ -38,9 +38,9 @@ def connect(server: Server, envelope: Envelope) -> Connection:
 
 @pytest.mark.parametrize("tcp_only", [False, True], ids=["auto", "tcp"])
 def test_a_short_message_is_a_datagram_unless_all_goes_over_tcp(*, tcp_only: bool) -> None:
-    """The longest that would fit a datagram, too."""
+    """The longest that needs no fragments, too."""
     server = Server(tcp_only=tcp_only)
-    spare = DATAGRAM_BYTES_MAX - len(encode_envelope(catch_up(0)))
+    spare = UNFRAGMENTED_BYTES - len(encode_envelope(catch_up(0)))
     texts = [encode_envelope(each) for each in (short(1), catch_up(spare))]
 
     server.messenger.send(short(1))

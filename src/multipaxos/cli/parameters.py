@@ -261,7 +261,7 @@ transport_option = option(
     "--transport",
     type=click.Choice(TRANSPORTS),
     default="auto",
-    help="How servers send to each other: auto uses UDP for what fits in a datagram, and TCP "
+    help="How servers send to each other: auto uses UDP for what fits in one packet, and TCP "
     "for the rest.",
 )
 config_option = file_option(

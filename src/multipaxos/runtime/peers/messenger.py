@@ -1,6 +1,10 @@
 """
 Exchanges messages with the other servers: by default, small ones over UDP and large ones over TCP.
 
+Some networks drop IP fragments, and others block TCP. So a message whose datagram would be
+fragmented goes by TCP, and while there is no connection, also as a datagram. The protocol tolerates
+duplicates.
+
 Both transports use the host and port of the configured peer address. Servers probe each other with
 the message WhereAreYou, which is answered by IAmAt.
 """
@@ -37,7 +41,11 @@ from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal, Refuse
 from multipaxos.runtime.peers.blocked_streams import BlockedStreams
 from multipaxos.runtime.peers.bulletins import BULLETIN_MARK, Bulletin, checked
 from multipaxos.runtime.peers.callers import Callers
-from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX
+from multipaxos.runtime.peers.frames import (
+    DATAGRAM_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    UNFRAGMENTED_BYTES,
+)
 from multipaxos.runtime.peers.listening import why_not_listening
 from multipaxos.runtime.peers.long_messages import Announcements, LongMessages, is_long, work_in
 from multipaxos.runtime.peers.questions import Questions, port_in
@@ -172,8 +180,10 @@ class PeerMessenger:
         """For each reason of refusal, the address of the last message that was refused for it."""
         self.udp = Datagrams(self)
         self.stream_port = StreamPort(self)
-        self._stream_sender = StreamSender(self, self.seals, rng or SystemRandom())
-        self._datagram_bytes_max = 0 if tcp_only else DATAGRAM_BYTES_MAX
+        self._stream_sender = StreamSender(
+            self, self.seals, rng or SystemRandom(), tcp_only=tcp_only
+        )
+        self._uses_udp = not tcp_only
 
     def listen(self, reactor: Reactor, address: Address | None = None) -> None:
         """
@@ -228,7 +238,7 @@ class PeerMessenger:
             return
         address = self.address_book.settled.get(receiver)
         is_plain = not self.seals.extra_bytes and not self.blocked_streams.peers
-        if address and is_plain and len(text) <= self._datagram_bytes_max:
+        if address and is_plain and self._uses_udp and len(text) <= UNFRAGMENTED_BYTES:
             self.udp.send(text, receiver, address)
         elif is_long(text):
             self._send_long(envelope, text)
@@ -238,7 +248,7 @@ class PeerMessenger:
     def send_bulletin(self, message: bytes, address: SocketAddress) -> None:
         """Send *message*, a signed notice (see :mod:`.bulletins`), to *address*."""
         receiver = str(Address(host=address[0], port=address[1]))
-        if self._datagram_bytes_max:
+        if self._uses_udp:
             self.udp.send(message, receiver, address)
         else:
             whole = Message(text=message, supersedes=True, sealed=[message])
@@ -286,11 +296,14 @@ class PeerMessenger:
         """Send the *text* of *envelope* to each address of its receiver, by UDP or by TCP."""
         receiver = envelope.receiver
         addresses = self.address_book.destinations(receiver)
-        fits_datagram = len(text) + self.seals.extra_bytes <= self._datagram_bytes_max
+        size = len(text) + self.seals.extra_bytes
+        fits_datagram = self._uses_udp and size <= DATAGRAM_BYTES_MAX
         if not addresses:
             reason = f"cannot reach {receiver}: {self.address_book.trouble(receiver)}"
             self.refuse(Refusal.UNREACHABLE, reason, receiver)
         elif fits_datagram and receiver not in self.blocked_streams.peers:
+            if size > UNFRAGMENTED_BYTES and self._stream_sender.offer(text, receiver, addresses):
+                return
             for datagram in self.seals.seal(text, receiver):
                 for address in addresses:
                     self.udp.send(datagram, receiver, address)

@@ -23,7 +23,7 @@ SILENCE_SECONDS_MAX = 300.0
 """The idle timeout of a connection."""
 
 READ_BYTES = 2 * 2**20
-"""How much is read at a time. Twisted's default of 64 KiB is too slow for large values."""
+"""How much of a long message is read at a time. Twisted's default of 64 KiB is too slow."""
 
 
 class StreamPort(Factory):
@@ -85,6 +85,7 @@ class StreamConnection(Protocol):
         self._reactor = reactor
         self._reader = FrameReader()
         self._time_out = Timeout()
+        self._heard_at = reactor.seconds()
 
     @property
     def is_stranger(self) -> bool:
@@ -95,18 +96,18 @@ class StreamConnection(Protocol):
     def connectionMade(self) -> None:
         """Register the connection."""
         self._stream_port.connections.add(self)
-        cast("Any", self.transport).bufferSize = READ_BYTES
-        self._time_out.set(self._reactor, SILENCE_SECONDS_MAX, self.abort)
+        self._close_if_silent()
 
     @override
     def dataReceived(self, data: bytes) -> None:
         """Buffer *data* and deliver the complete messages."""
-        self._time_out.set(self._reactor, SILENCE_SECONDS_MAX, self.abort)
+        self._heard_at = self._reactor.seconds()
         self._reader.feed(data)
         arrivals = self._stream_port.arrivals
         size = self._reader.announced_bytes
         if DATAGRAM_BYTES_MAX < size <= FRAME_BYTES_MAX and not self.is_stranger:
             arrivals.long_messages.note(size)
+            cast("Any", self.transport).bufferSize = READ_BYTES
         arrived: list[Arrived] = []
         try:
             while (message := self._reader.next_message()) is not None:
@@ -127,6 +128,14 @@ class StreamConnection(Protocol):
         """Unregister the connection, discarding any partial message."""
         self._time_out.cancel()
         self._stream_port.connections.discard(self)
+
+    def _close_if_silent(self) -> None:
+        # A new timer for each message would cost too much.
+        seconds_left = self._heard_at + SILENCE_SECONDS_MAX - self._reactor.seconds()
+        if seconds_left > 0:
+            self._time_out.set(self._reactor, seconds_left, self._close_if_silent)
+        else:
+            self.abort()
 
     def abort(self) -> None:
         """Close now."""

@@ -1,5 +1,5 @@
 """
-Sends messages to peers over TCP when they are too long for a UDP datagram, or UDP is disabled.
+Sends messages to peers over TCP when they are too long for one IP packet, or UDP is disabled.
 
 This module is allowed to lose messages, just as UDP is, because the replication protocol
 retransmits what matters. So the module never resends a message. If a peer does not keep up, the
@@ -57,6 +57,12 @@ IDLE_SECONDS_MAX = 60.0
 """The idle timeout of a connection."""
 STALL_SECONDS_MAX = 10.0
 """A connection that makes no progress for this long is aborted."""
+FALLBACK_SECONDS = 2.0
+"""
+If datagrams can replace a connection, it is dropped once its data stays unacknowledged this long.
+
+Otherwise messages would still wait for TCP's backoff after a partition has healed.
+"""
 CHUNK_BYTES = 128 * 1024
 
 _USER_TIMEOUT: int | None = getattr(socket, "TCP_USER_TIMEOUT", None)
@@ -76,6 +82,8 @@ class Message:
     """If true, queuing this message drops all queued messages that also have this flag."""
     sealed: Sequence[bytes] = field(default=(), compare=False)
     """The encrypted form of a long message. A short one is encrypted only when it is sent."""
+    is_duplicate: bool = field(default=False, compare=False)
+    """Whether it was also sent as a datagram, so that a failure to connect is no loss."""
 
     @override
     def __hash__(self) -> int:
@@ -91,11 +99,12 @@ class StreamSender:
     Short messages have their own connection, so they never wait behind a long one.
     """
 
-    def __init__(self, arrivals: Arrivals, seals: Seals, rng: Random) -> None:
+    def __init__(self, arrivals: Arrivals, seals: Seals, rng: Random, *, tcp_only: bool) -> None:
         """Use *rng* for backoff jitter."""
         self.arrivals = arrivals
         self.seals = seals
         self.rng = rng
+        self.tcp_only = tcp_only
         self._queues: dict[tuple[str, bool], dict[SocketAddress, PeerQueue]] = {}
         """The queues in use, indexed as ``_queues[peer, is_long][address]``."""
         self.reactor: Reactor | None = None
@@ -134,6 +143,21 @@ class StreamSender:
                 queues[address] = PeerQueue(self, receiver, address, is_long=is_long)
             queues[address].send(message)
 
+    def offer(self, text: bytes, receiver: str, addresses: Sequence[SocketAddress]) -> bool:
+        """
+        Send *text*, which would fit in a datagram; tell whether an open connection has taken it.
+
+        If not, the caller must also send the datagram, because TCP may be blocked.
+        """
+        queues = self._queues.get((receiver, False), {})
+        queue = queues.get(addresses[0])
+        connection = queue.connection if queue and len(addresses) == 1 else None
+        if connection is not None and connection.send_at_once(text):
+            return True
+        message = Message(text=text, supersedes=False, is_duplicate=connection is None)
+        self.send(message, receiver, *addresses)
+        return connection is not None
+
 
 class PeerQueue(ClientFactory):
     """
@@ -154,11 +178,13 @@ class PeerQueue(ClientFactory):
         self._sender = sender
         self._peer = peer
         self._waiting_bytes_max = WAITING_BYTES_MAX if is_long else SHORT_WAITING_BYTES_MAX
+        has_fallback = not (is_long or sender.tcp_only)
+        self.unacknowledged_seconds = FALLBACK_SECONDS if has_fallback else STALL_SECONDS_MAX
         self._address = address
         self._waiting: OrderedDict[Message, None] = OrderedDict()
         """The queued messages, oldest first, as an ordered set."""
         self._waiting_bytes = 0
-        self._connection: SendingConnection | None = None
+        self.connection: SendingConnection | None = None
         self._connected_at = 0.0
         self._attempt: Any = None
         """Twisted's connector, while a connection is being opened."""
@@ -177,7 +203,8 @@ class PeerQueue(ClientFactory):
     def send(self, message: Message) -> None:
         """Queue *message*."""
         if self._is_paused():
-            self._refuse(Refusal.UNREACHABLE, f"cannot reach {self._peer}: {self._trouble}")
+            if not message.is_duplicate:
+                self._refuse(Refusal.UNREACHABLE, f"cannot reach {self._peer}: {self._trouble}")
             return
         if self._is_on_its_way(message):
             # Drop this duplicate. The protocol has retransmitted the message because the first copy
@@ -189,8 +216,8 @@ class PeerQueue(ClientFactory):
         self._waiting[message] = None
         self._waiting_bytes += len(message.text)
         self._drop_oldest()
-        if self._connection is not None:
-            self._connection.wake()
+        if self.connection is not None:
+            self.connection.wake()
         elif self._attempt is None:
             self._connect()
 
@@ -207,27 +234,29 @@ class PeerQueue(ClientFactory):
             self._forget(message)
         return taken
 
-    def seal(self, message: Message) -> Sequence[bytes]:
-        """Return *message* encrypted, possibly in several copies under different keys."""
-        return message.sealed or self._sender.seals.seal(message.text, self._peer)
+    def seal(self, text: bytes) -> Sequence[bytes]:
+        """Return *text* encrypted, possibly in several copies under different keys."""
+        return self._sender.seals.seal(text, self._peer)
 
     def close(self) -> None:
         """Drop the queue and disconnect."""
         self._forget_all()
-        connection, self._connection = self._connection, None
+        connection, self.connection = self.connection, None
         if connection is not None:
             connection.abort()
         if self._attempt is not None:
             self._attempt.stopConnecting()
 
     def _is_on_its_way(self, message: Message) -> bool:
-        under_way = self._connection.under_way if self._connection is not None else []
+        under_way = self.connection.under_way if self.connection is not None else []
         return message in self._waiting or message in under_way
 
     def _drop_oldest(self) -> None:
         while self._waiting_bytes > self._waiting_bytes_max:
             oldest = next(iter(self._waiting))
             self._forget(oldest)
+            if oldest.is_duplicate:
+                continue
             size = len(oldest.text)
             reason = (
                 f"{self._peer} is too slow: a message of {size} bytes was dropped for newer ones"
@@ -239,8 +268,8 @@ class PeerQueue(ClientFactory):
         self._waiting_bytes -= len(message.text)
 
     def _forget_all(self) -> int:
-        """Empty the queue; return the number of messages dropped."""
-        count = len(self._waiting)
+        """Empty the queue; return the number of messages lost."""
+        count = sum(not message.is_duplicate for message in self._waiting)
         self._waiting.clear()
         self._waiting_bytes = 0
         return count
@@ -267,8 +296,8 @@ class PeerQueue(ClientFactory):
         self._attempt = None
         self._sender.arrivals.blocked_streams.connected(self._peer)
         self._connected_at = self.reactor.seconds()
-        self._connection = SendingConnection(self)
-        return self._connection
+        self.connection = SendingConnection(self)
+        return self.connection
 
     @override
     def clientConnectionFailed(self, connector: Any, reason: Failure) -> None:
@@ -277,14 +306,15 @@ class PeerQueue(ClientFactory):
         # After a firewall's ICMP rejection, Twisted's message includes the text of a second
         # Failure. Cut that off.
         trouble = reason.getErrorMessage().partition(": [Failure instance")[0]
-        self._sender.arrivals.blocked_streams.failed(self._peer, trouble)
+        if not all(message.is_duplicate for message in self._waiting):
+            self._sender.arrivals.blocked_streams.failed(self._peer, trouble)
         self._pause(trouble)
 
     def lose(self, connection: "SendingConnection", reason: str) -> None:
         """Handle the loss of *connection* and of its messages in transit."""
-        if connection is not self._connection:
+        if connection is not self.connection:
             return  # We closed it ourselves.
-        self._connection = None
+        self.connection = None
         for _ in connection.under_way:
             self._refuse(Refusal.UNREACHABLE, f"a message to {self._peer} is lost: {reason}")
         if self.reactor.seconds() - self._connected_at < PROOF_SECONDS:
@@ -323,6 +353,8 @@ class SendingConnection(Protocol):
         self._left = memoryview(b"")
         """The part of the last message in *under_way* that has not been written yet."""
         self._is_stalled = False
+        self._has_sent_at_once = False
+        """Whether :meth:`send_at_once` was used since the idle timeout last came due."""
         self._time_out = Timeout()
 
     @property
@@ -336,7 +368,7 @@ class SendingConnection(Protocol):
         # On a one-way connection, Nagle's algorithm would make short messages wait for an ACK.
         self._set_option(socket.TCP_NODELAY, 1)
         if _USER_TIMEOUT is not None:
-            self._set_option(_USER_TIMEOUT, int(1000 * STALL_SECONDS_MAX))
+            self._set_option(_USER_TIMEOUT, int(1000 * self._queue.unacknowledged_seconds))
         self.tcp.registerProducer(self, False)  # noqa: FBT003 - a pull producer
 
     @override
@@ -345,6 +377,20 @@ class SendingConnection(Protocol):
         self._time_out.cancel()
         stalled = f"for {STALL_SECONDS_MAX:g} seconds nothing more could be sent"
         self._queue.lose(self, stalled if self._is_stalled else reason.getErrorMessage())
+
+    def send_at_once(self, text: bytes) -> bool:
+        """
+        Send the short *text* unless other messages are under way, and tell whether it was sent.
+
+        Without the queue and its timers, that costs little more than a datagram.
+        """
+        tcp = self.tcp
+        if self.under_way or not is_drained(tcp):
+            return False
+        for sealed in self._queue.seal(text):
+            send(tcp, header(sealed) + sealed)
+        self._has_sent_at_once = True
+        return True
 
     def wake(self) -> None:
         """Send the queued messages, unless some are already under way."""
@@ -365,7 +411,7 @@ class SendingConnection(Protocol):
         if not self._left:
             self._begin_next_messages(self.tcp.write)
         if not self.under_way:
-            self._time_out.set(self._queue.reactor, IDLE_SECONDS_MAX, self.abort)
+            self._time_out.set(self._queue.reactor, IDLE_SECONDS_MAX, self._close_if_idle)
             return
         self.tcp.write(bytes(self._left[:CHUNK_BYTES]))
         self._left = self._left[CHUNK_BYTES:]
@@ -381,7 +427,9 @@ class SendingConnection(Protocol):
 
     def _begin_next_messages(self, write: Callable[[bytes], object]) -> None:
         self.under_way = self._queue.take()
-        sealed = [each for message in self.under_way for each in self._queue.seal(message)]
+        sealed: list[bytes] = []
+        for taken in self.under_way:
+            sealed += taken.sealed or self._queue.seal(taken.text)
         for message in sealed[:-1]:
             write(header(message) + message)
         if sealed:
@@ -392,6 +440,13 @@ class SendingConnection(Protocol):
     def _set_option(self, option: int, value: int) -> None:
         with suppress(OSError):
             self.tcp.getHandle().setsockopt(socket.IPPROTO_TCP, option, value)
+
+    def _close_if_idle(self) -> None:
+        if self._has_sent_at_once:
+            self._has_sent_at_once = False
+            self._time_out.set(self._queue.reactor, IDLE_SECONDS_MAX, self._close_if_idle)
+        else:
+            self.abort()
 
     def _stall(self) -> None:
         self._is_stalled = True
