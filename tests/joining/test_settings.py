@@ -59,6 +59,7 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ({"settings": {"lease_seconds": "2\n[tls]"}}, "settings.lease_seconds must be"),
         ({"settings": {"lease_seconds": 0.1}}, "renewal_head_start_seconds must be below"),
         ({"settings": {"lease_reads": "no"}}, "lease_reads must be true or false"),
+        ({"settings": {"transport": "udp"}}, "transport must be auto or tcp"),
         ({"timeout_seconds": 0}, "positive number"),
     ],
 )
@@ -221,3 +222,15 @@ def test_a_frozen_program_can_only_be_a_client(monkeypatch: pytest.MonkeyPatch) 
 
     assert [*Path().iterdir()] == []
     assert read_settings(**GOOD | {"me": "laptop"}).me == Entry("laptop")
+
+
+@pytest.mark.parametrize("text", ["transport=tcp", 'transport = "TCP"', '{"transport": "tcp"}'])
+def test_the_transport_is_no_key_of_the_table(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
+    """The server gets it as an option."""
+    monkeypatch.setenv("MULTIPAXOS_SETTINGS", text)
+    settings = read_settings("localhost", settings={"transport": "tcp"})
+
+    write_files(settings, Entry("localhost"))
+
+    assert settings.tuning == {"transport": "tcp"}
+    assert "transport" not in (settings.directory / "cluster.toml").read_text()

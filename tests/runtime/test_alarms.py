@@ -7,9 +7,11 @@ from types import SimpleNamespace
 
 import pytest
 from tests.runtime.watched import Watched
+from tests.servers.cluster import Cluster
 
 from multipaxos.chain.links import RequestID
 from multipaxos.chain.messages import Envelope, Sync
+from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.node.alarms import is_nearly_full
 from multipaxos.runtime.node.health import REFUSING_SECONDS, DiskSpace
 from multipaxos.runtime.peers.arrivals import Refusal
@@ -43,7 +45,10 @@ def test_a_state_near_its_quota_or_the_end_of_the_memory_raises_an_alarm(tmp_pat
     server.requests.admission.headroom.state_bytes_max = 2**20
 
     said = "has a state of 0.9 MiB, and memory for one of 1 MiB"
-    assert server.alarms()["MultipaxosMemoryNearlyFull"] == said
+    assert (
+        server.alarms()["MultipaxosMemoryNearlyFull"]
+        == f"{said}; database 0 is the largest, with 0.9 MiB"
+    )
 
 
 def test_lag_raises_an_alarm_with_its_duration(tmp_path: Path) -> None:
@@ -207,3 +212,50 @@ def test_a_nearly_full_disk_raises_an_alarm(tmp_path: Path) -> None:
         file.truncate(2**43)  # The file is all hole.
 
     assert "a state of 8796.1 GB" in server.alarms()["MultipaxosDiskNearlyFull"]
+
+
+class SmallPacketsOnly(Cluster):
+    """Its network loses long messages."""
+
+    bytes_max = 1400
+
+    def send(self, envelope: Envelope) -> None:
+        """Deliver *envelope* if it is short."""
+        if len(encode_envelope(envelope)) <= self.bytes_max:
+            super().send(envelope)
+
+
+@pytest.mark.parametrize("is_master", [True, False])
+def test_a_link_that_stays_undecided_is_reported(caplog, is_master) -> None:
+    """The server stays ready, because a restart would not help."""
+    cluster = SmallPacketsOnly()
+    uid = cluster.master if is_master else cluster.followers[0]
+    server = cluster.servers[uid]
+    cluster.run(15)
+    cluster.connect(uid, f"SET key {'x' * 2000}")
+    cluster.run(9)
+    assert server.alarms() == {}
+
+    cluster.run(3)
+
+    assert "has tried to decide link" in server.alarms()["MultipaxosNobodyDecides"]
+    assert f"server {uid}: has tried to decide link" in caplog.text
+    assert server.why_not_ready() is None
+    cluster.bytes_max = 10_000
+    cluster.run(5)
+    assert server.alarms() == {}
+
+
+@pytest.mark.parametrize("is_founded", [True, False])
+def test_the_log_names_the_ports_of_a_silent_peer(caplog, is_founded) -> None:
+    """A firewall is most likely at the first start."""
+    caplog.set_level("INFO", "multipaxos")
+    cluster = Cluster(starts=is_founded)
+    cluster.cut_off.add("C")
+    if not is_founded:
+        cluster.start("ABC")
+
+    cluster.run(15)
+
+    assert "ports 7101, 7103 must be open for UDP and TCP" in caplog.text
+    assert "has tried to decide" not in caplog.text

@@ -99,6 +99,8 @@ class StatusReporter:
             return
         server.reactor.callLater(LOOK_SECONDS, lambda: self._look(server))
         why_not = server.why_not_ready()
+        if why_not:
+            why_not += server.firewall_advice(*server.contact.peers_gone())
         trouble = self._completed(f"does not take part: {why_not}") if why_not else ""
         self._tell(trouble=trouble, failure="")
         self._looks += 1

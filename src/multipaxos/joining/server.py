@@ -14,7 +14,7 @@ from multipaxos.joining.files import write_files
 from multipaxos.joining.identity import check_owner
 from multipaxos.joining.reporter import StatusReporter
 from multipaxos.joining.settings import Settings
-from multipaxos.joining.tuning import LEASE_READS
+from multipaxos.joining.tuning import LEASE_READS, TRANSPORT
 from multipaxos.runtime.options import ALL_ADDRESSES, ServerOptions, network_versions
 from multipaxos.runtime.process import run_server
 from multipaxos.system.native import native
@@ -35,6 +35,7 @@ def serve(directory: Path, order: Mapping[str, Any], status: ServerStatus, locks
         directory=directory,
         is_master=True,
         without=() if settings.tuning.get(LEASE_READS, True) else ("reads",),
+        transport=str(settings.tuning.get(TRANSPORT, "auto")),
         metrics=settings.metrics,
         listen=_where_to_listen(own, others),
         log_format="json",

@@ -66,7 +66,7 @@ class Settings:
     directory: Path
     metrics: Address | None = None
     """Where the server serves its metrics and health pages."""
-    tuning: Mapping[str, float] = field(default_factory=dict)
+    tuning: Mapping[str, float | str] = field(default_factory=dict)
     """The argument *settings*."""
     is_stopped: bool = False
     """Whether the operator wants no server to run."""
@@ -112,7 +112,7 @@ def read_settings(
     directory: Path | str | None = None,
     *,
     metrics: str | None = None,
-    settings: Mapping[str, float] | None = None,
+    settings: Mapping[str, float | str] | None = None,
 ) -> Settings:
     """Return the settings for these arguments of ``join``, or raise ConfigError or OSError."""
     if isolated:

@@ -41,7 +41,7 @@ def join(
     secret: Texts | None = None,
     directory: Path | str | None = None,
     metrics: str | None = None,
-    settings: Mapping[str, float] | None = None,
+    settings: Mapping[str, float | str] | None = None,
     timeout_seconds: float = TIMEOUT_SECONDS,
 ) -> Value:
     """
@@ -62,6 +62,7 @@ def join(
     A voter's server serves its metrics and health pages at the address *metrics*, such as
     ``"0.0.0.0:9100"``. *settings* takes the keys of a configuration's table ``[settings]``. It also
     takes ``lease_reads``: with False, no read relies on clocks, and each costs as much as a write.
+    With ``"transport": "tcp"``, the server sends nothing by UDP.
 
     These six arguments can also come from the variables MULTIPAXOS_PEERS, MULTIPAXOS_ME,
     MULTIPAXOS_SECRET, MULTIPAXOS_STATE_DIR, MULTIPAXOS_METRICS and MULTIPAXOS_SETTINGS. Raises
@@ -79,7 +80,7 @@ def join_async(
     secret: Texts | None = None,
     directory: Path | str | None = None,
     metrics: str | None = None,
-    settings: Mapping[str, float] | None = None,
+    settings: Mapping[str, float | str] | None = None,
     timeout_seconds: float = TIMEOUT_SECONDS,
 ) -> "AsyncValue":
     """

@@ -1,4 +1,4 @@
-"""The argument *settings* of ``join``: the table ``[settings]``, and ``lease_reads``."""
+"""The argument *settings* of ``join``: the table ``[settings]``, ``lease_reads``, ``transport``."""
 
 import json
 import re
@@ -9,12 +9,14 @@ from dataclasses import fields
 from multipaxos.chain.settings import Settings
 from multipaxos.configuration.address import ConfigError
 from multipaxos.configuration.config import read_settings_table
+from multipaxos.configuration.server_defaults import TRANSPORTS
 from multipaxos.configuration.toml_values import read_boolean, read_table
 
 LEASE_READS = "lease_reads"
+TRANSPORT = "transport"
 
 
-def read_tuning(given: object, what: str) -> dict[str, float]:
+def read_tuning(given: object, what: str) -> dict[str, float | str]:
     """Return the *given* dict or text, checked and sorted. A ConfigError names *what*."""
     table = _parse(given) if isinstance(given, str) else given
     if not (isinstance(table, Mapping) and all(isinstance(key, str) for key in table)):
@@ -24,18 +26,23 @@ def read_tuning(given: object, what: str) -> dict[str, float]:
         )
     try:
         read_table(
-            dict(table), "settings", [*(each.name for each in fields(Settings)), LEASE_READS]
+            dict(table),
+            "settings",
+            [*(each.name for each in fields(Settings)), LEASE_READS, TRANSPORT],
         )
         read_boolean(table.get(LEASE_READS, True), f"settings.{LEASE_READS}")
         read_settings_table(table_in(table))
     except ConfigError as error:
         raise ConfigError(f"{what} is invalid: {error}") from None
+    transport = table.get(TRANSPORT, "auto")
+    if transport not in TRANSPORTS:
+        raise ConfigError(f"{what} is invalid: transport must be auto or tcp, not {transport!r}")
     return dict(sorted(table.items()))
 
 
-def table_in(tuning: Mapping[str, float]) -> dict[str, float]:
+def table_in(tuning: Mapping[str, float | str]) -> dict[str, float | str]:
     """Return the part of *tuning* that belongs in the configuration."""
-    return {key: value for key, value in tuning.items() if key != LEASE_READS}
+    return {key: value for key, value in tuning.items() if key not in (LEASE_READS, TRANSPORT)}
 
 
 def _parse(text: str) -> object:
@@ -44,5 +51,9 @@ def _parse(text: str) -> object:
         return json.loads(text)
     with suppress(ValueError, RecursionError):
         words = re.findall(r"[^\s,;{}]+", "=".join(map(str.strip, text.lower().split("="))))
-        return {key: json.loads(value) for key, value in (word.split("=") for word in words)}
+        return {key: _value(key, value) for key, value in (word.split("=") for word in words)}
     return None
+
+
+def _value(key: str, text: str) -> object:
+    return text.strip("'\"") if key == TRANSPORT else json.loads(text)

@@ -19,6 +19,8 @@ from multipaxos.strategies.comparison import differing_peers
 
 BEHIND_SECONDS = 60.0
 """How long a server may lag behind its peers before that is an alarm."""
+UNDECIDED_SECONDS = 10.0
+"""How long a server that hears a majority may try to decide one link before that is an alarm."""
 SLOW_SAVES_SHARE = 0.01
 """The fraction of recent saves that may be slow without raising an alarm."""
 SLOW_SAVES_MIN = 3
@@ -93,6 +95,13 @@ def alarms_of(
     # says so. So report a server as missing only if it is in the phase "serving".
     if why_not_ready is not None and phase(replica) == "serving":
         yield "MultipaxosServerMissing", f"does not take part: {why_not_ready}"
+    if health.undecided_seconds >= UNDECIDED_SECONDS:
+        said = (
+            f"has tried to decide link {replica.instance} for {health.undecided_seconds:.0f} s, "
+            "although it hears a majority: unless a slow script is running, check that TCP and "
+            "large packets pass between the servers"
+        )
+        yield "MultipaxosNobodyDecides", said
     behind_seconds = health.behind_seconds
     if behind_seconds > BEHIND_SECONDS:
         yield (

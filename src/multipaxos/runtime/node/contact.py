@@ -74,16 +74,19 @@ class Contact:
         ask: Callable[[PeerID], None],
         ask_for_help: Callable[[PeerID], None],
         log: OperatorLog,
+        advise: Callable[[PeerID], str] = lambda _: "",
     ) -> None:
         """
         Monitor *replica*. *seconds* returns the current time.
 
         *ask* sends a probe to a peer. *ask_for_help* asks a peer for the links that we have missed.
+        *advise* returns what the log should append about a silent peer.
         """
         self.why_cut_off: str | None = None
         """Why the server is unhealthy: NO_MAJORITY, STALLED or OUTSIDER. None if it is healthy."""
         self._replica, self._seconds, self._ask, self._log = replica, seconds, ask, log
         self._ask_for_help = ask_for_help
+        self._advise = advise
         self._in_touch_at = seconds()
         """When the server last counted as healthy."""
         self._answers: dict[PeerID, Answer] = {}
@@ -281,7 +284,8 @@ class Contact:
         for uid in sorted(gone - self._gone):
             answer = self._answers.get(uid)
             last = f"last did {self._seconds() - answer.at:.0f} s ago" if answer else "never has"
-            self._log.alert("peer gone", f"{uid} does not answer, and {last}", peer=uid)
+            text = f"{uid} does not answer, and {last}{self._advise(uid)}"
+            self._log.alert("peer gone", text, peer=uid)
         for uid in sorted(self._gone.intersection(self._silent_polls) - gone):
             self._log.note("peer back", f"{uid} answers again", peer=uid)
         self._gone = gone

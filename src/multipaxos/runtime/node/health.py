@@ -100,6 +100,10 @@ class Health:
         target.
         """
         self._target_set_at = seconds()
+        self.undecided_seconds = 0.0
+        """How long this server has tried to decide its present link, while it heard a majority."""
+        self._tried_link: int | None = None
+        self._tried_since = seconds()
 
     def heard(self, envelope: Envelope, clock: float | None = None) -> None:
         """
@@ -124,6 +128,16 @@ class Health:
         for refusal in self.refused.counts - self._refusals_seen:
             self._refused_at[refusal] = self._seconds()
         self._refusals_seen = Counter(self.refused.counts)
+
+    def check_progress(self, *, hears_majority: bool) -> None:
+        """Update :attr:`undecided_seconds`; to be called every second or so."""
+        replica = self._replica
+        has_work = replica.paxos.wish is not None or len(replica.queue) > 0
+        link = replica.instance if has_work and hears_majority and not replica.is_applying else None
+        if link is None or link != self._tried_link:
+            self._tried_link = link
+            self._tried_since = self._seconds()
+        self.undecided_seconds = self._seconds() - self._tried_since
 
     def other_chains(self) -> list[Caller]:
         """Return the servers that have contacted this one but have a different replicated log."""

@@ -34,7 +34,7 @@ from multipaxos.machines.pipelines import SCRIPT, TRANSACTION, LongRequest, meas
 from multipaxos.machines.state_machine import Command
 from multipaxos.runtime.driver import Driver, Observer
 from multipaxos.runtime.node import status
-from multipaxos.runtime.node.alarms import alarms_of
+from multipaxos.runtime.node.alarms import UNDECIDED_SECONDS, alarms_of
 from multipaxos.runtime.node.announcer import Announcer
 from multipaxos.runtime.node.background import LinkThread
 from multipaxos.runtime.node.change_log import ChangeLog
@@ -154,6 +154,7 @@ class Node:
             ask=self._ask_where,
             ask_for_help=self._ask_for_help,
             log=self.log,
+            advise=self.firewall_advice,
         )
         self.health = Health(replica, self.messenger, clock.seconds)
         self._saves = self.health.saves.counts
@@ -508,6 +509,18 @@ class Node:
         why_not_in_touch = self.contact.why_not_in_touch()
         return status.why_not_ready(self.replica, why_not_in_touch, self.first_heard_at)
 
+    def firewall_advice(self, *silent: PeerID) -> str:
+        """Return a clause that names the ports needed to hear the *silent* peers, if any."""
+        if not silent:
+            return ""
+        own = self.config.server(self.uid).peer
+        addresses = [own, *map(self.messenger.address_book.address_of, silent)]
+        ports = sorted({address.port for address in addresses if address is not None})
+        noun = "port" if len(ports) == 1 else "ports"
+        protocols = "TCP" if self.options.transport == "tcp" else "UDP and TCP"
+        listed = ", ".join(map(str, ports))
+        return f"; between the servers, {noun} {listed} must be open for {protocols}"
+
     def take_faults(self, line: bytes) -> None:
         """
         Inject the network faults that *line* describes, or raise FaultLineError.
@@ -559,6 +572,8 @@ class Node:
         self._check_disk()
         self.health.poll()
         self.contact.poll()
+        hears_majority = self.replica.quorums.can_decide(self.contact.present_voters())
+        self.health.check_progress(hears_majority=hears_majority)
         self._announcer.poll()
         if self.contact.why_cut_off:
             self.found_cut_off(self.contact.why_cut_off)
@@ -567,8 +582,12 @@ class Node:
     def _log_changes(self) -> None:
         self.log.report_chain()
         is_hopeless = bool(self.contact.lost_votes())
-        self.log.report_readiness(self.why_not_ready(), is_hopeless=is_hopeless)
-        if self._polls % POLLS_PER_ALARM_CHECK == 0:
+        why_not_ready = self.why_not_ready()
+        if why_not_ready and not self.replica.chain_id:  # Later, each silent peer gets a warning.
+            why_not_ready += self.firewall_advice(*self.contact.peers_gone())
+        self.log.report_readiness(why_not_ready, is_hopeless=is_hopeless)
+        is_stuck = self.health.undecided_seconds >= UNDECIDED_SECONDS
+        if is_stuck or self._polls % POLLS_PER_ALARM_CHECK == 0:
             self.log.report_alarms(self.alarms())
         self._polls += 1
 
