@@ -281,8 +281,10 @@ def test_workers_find_each_other_by_name(cluster: Cluster, front: Front) -> None
 
 def test_maxmemory_is_the_quota(cluster: Cluster, front: Front) -> None:
     """The proxy has to ask a server for it."""
+    cluster.ask("MULTIPAXOS RULES SET 0 quota_mib 1")
+    cluster.run()
     for ask in (front.ask, cluster.ask):
-        assert [*ask("CONFIG GET MaxMemory save")] == ["maxmemory", str(2**31), "save", ""]
+        assert [*ask("CONFIG GET MaxMemory save")] == ["maxmemory", str(2**20), "save", ""]
 
 
 def test_it_is_always_a_master(cluster: Cluster, front: Front) -> None:

@@ -320,11 +320,11 @@ def test_a_subscriber_that_does_not_read_harms_no_other(cluster: Cluster, front:
 def test_an_answered_request_is_freed_without_the_garbage_collector(front: Front) -> None:
     """A proxy collects rarely, so it would keep thousands of values."""
     client = front.connect()
-    client.ask("SET first 1")
+    client.ask("SET", "first", 1)
     gc.collect()
     gc.disable()
     try:
-        client.ask("SET second 2")
+        assert client.ask("SET", "second", 2) == "OK"
         left = [each.command for each in gc.get_objects() if type(each) is Submission]
     finally:
         gc.enable()

@@ -7,12 +7,13 @@ the work. The program may fork at any moment, so the thread uses neither TLS nor
 """
 
 import logging
-import secrets
 import socket
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from math import ceil
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import hiredis
@@ -31,6 +32,8 @@ WARNING_SECONDS = 30.0
 """How long eviction must fail before the log says so."""
 SCAN_COUNT = 5000
 """The most keys that one round asks for."""
+SPARE_PART = 0.02
+"""A round may delete this part of the keys beyond the excess, so that rounds are rare."""
 DELETE_COUNT = 500
 """The most keys in one DEL. A long write would delay all others."""
 READ_BYTES = 2**16
@@ -59,6 +62,10 @@ def evict_some(call: Callable[..., Any], *, database: int, cursor: int, bytes_ma
     # Only half of them, because the other replicas evict at the same time.
     count = min(max(1, int(excess_keys / 2)), SCAN_COUNT)
     next_cursor, keys = call("SCAN", cursor, "COUNT", count)
+    # Earlier rounds have left the keys unevenly spread, so SCAN may return far too many.
+    enough = ceil(excess_keys + SPARE_PART * key_count)
+    if len(keys) > enough:
+        keys = Random(cursor).sample(keys, enough)
     for start in range(0, len(keys), DELETE_COUNT):
         call("DEL", *keys[start : start + DELETE_COUNT])
     return int(next_cursor)
@@ -119,7 +126,7 @@ class Evictor:
         self._database = database
         self._bytes_max = size_mib * 2**20
         # Otherwise workers that are often replaced would always evict the same keys.
-        self._cursor = secrets.randbits(32)
+        self._cursor = Random().getrandbits(32)
         self._warn_at: float | None = boot_seconds() + WARNING_SECONDS
         # A later patch by gevent must not change these under a real thread.
         self._sleep = sleep_for_new_thread()

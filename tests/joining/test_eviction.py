@@ -1,0 +1,48 @@
+"""One round of eviction, against a server in virtual time."""
+
+import re
+
+import pytest
+from tests.servers.cluster import Cluster
+
+from multipaxos.configuration.address import ConfigError
+from multipaxos.joining.eviction import evict_some
+
+
+@pytest.fixture
+def client():
+    """Return a client of database 1, which has 1,000 keys of 200 bytes."""
+    client = Cluster(uids="A").connect()
+    client.ask("SELECT", 1)
+    client.ask("MSET", *(word for n in range(1000) for word in (f"{n:04}", "x" * 68)))
+    return client
+
+
+def evict(client, bytes_max, edit=str):
+    """Run many rounds. The reply to INFO passes through *edit*."""
+
+    def call(*command):
+        reply = client.ask(*command)
+        return edit(reply).encode() if command[0] == "INFO" else reply
+
+    cursor = 2**32 - 1
+    for _ in range(20):
+        cursor = evict_some(call, database=1, cursor=cursor, bytes_max=bytes_max)
+
+
+@pytest.mark.parametrize(
+    "bytes_max, least", [(200_000, 1000), (199_999, 950), (50_000, 225), (1, 0)]
+)
+def test_a_cache_ends_just_below_its_size(client, bytes_max, least):
+    """Its keys have no timeout."""
+    evict(client, bytes_max)
+
+    assert least <= client.ask("DBSIZE") <= bytes_max // 200
+
+
+def test_nothing_is_evicted_if_the_server_cannot_tell_the_size(client):
+    """It runs an older release."""
+    with pytest.raises(ConfigError, match="do not report the size"):
+        evict(client, 1, lambda info: re.sub(r"database_\S+", "", info))
+
+    assert client.ask("DBSIZE") == 1000
