@@ -4,18 +4,19 @@ import gc
 import json
 import sys
 import tracemalloc
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from itertools import count
-from typing import Annotated, Any, TypedDict
+from typing import Annotated, Any, get_origin
 
 import msgspec
 import pydantic
 import pytest
 from tests.atomic.world import Store, run
+from typing_extensions import TypedDict
 
 from multipaxos import ReplicatedDict, Value
 from multipaxos.client.codecs.memory import MEMORY
@@ -156,7 +157,8 @@ def test_fields_move_with_their_objects_to_other_keys(store: Value, orders: Any)
     "change",
     [
         lambda lines: lines.__setitem__(0, Line("chair")),
-        lambda lines: lines.__setitem__(slice(None), deepcopy(lines)),
+        lambda lines: lines.__setitem__(slice(None), deepcopy(lines[::-1])),
+        lambda lines: lines.__setitem__(0, replace(lines[0])),
         lambda lines: lines.append(replace(lines.pop(0), count=5)),
         lambda lines: lines.extend([replace(lines[0]), replace(lines.pop(0))]),
     ],
@@ -543,7 +545,7 @@ def test_a_field_never_goes_to_another_element(store: Value, kind: Any) -> None:
     seats = values["17"]
 
     with pytest.raises(ValueError, match="may be a copy"):
-        values["17"] = type(seats)(map(replace, seats))
+        values["17"] = type(seats)(map(replace, by_number(seats)[1:]))
     values["17"] = type(seats)(by_number(seats)[1:])
 
     assert sorted(stored(store), key=lambda seat: seat["number"]) == seats_of(range(2, 21))
@@ -562,7 +564,18 @@ def test_elements_that_cannot_be_followed_are_refused(store: Value, kind: Any, s
     store.set("17", json.dumps(seats))
 
     with pytest.raises(ValueError, match="would drop"):
-        store.atomic(lambda: values["17"].add(Seat(99)))()
+        store.atomic(lambda: values["17"].add(Seat(-1)))()
+
+
+def test_a_sorted_set_keeps_its_fields_when_it_grows_at_the_end(store: Value) -> None:
+    """The serializer hides the elements, but the list begins like the list that it replaces."""
+    kind = Annotated[set[Seat], pydantic.PlainSerializer(by_number)]
+    values = ReplicatedDict(store, "", type=kind)
+    store.set("17", json.dumps(seats_of(range(19, -1, -1))))
+
+    store.atomic(lambda: values["17"].add(Seat(99)))()
+
+    assert stored(store) == [*seats_of(range(20)), {"number": 99}]
 
 
 @pytest.mark.filterwarnings("ignore:.*another value")
@@ -574,6 +587,10 @@ def test_elements_that_cannot_be_followed_are_refused(store: Value, kind: Any, s
         (set[Seat], lambda seats: {*seats, Seat(-1)}),
         (dict[int, Seat], deepcopy),
         (dict[Annotated[str, pydantic.AfterValidator(lambda key: key.zfill(9))], Seat], deepcopy),
+        (
+            Annotated[dict[int, Seat], pydantic.AfterValidator(lambda seats: {0: seats[0]})],
+            deepcopy,
+        ),
         (list[User], lambda users: users[::-1]),
         (dict[int, User], lambda users: {number: User() for number in users}),
     ],
@@ -584,7 +601,8 @@ def test_the_work_grows_in_proportion_to_the_value(store: Value, kind: Any, chan
 
     def calls(size: int) -> int:
         seats = [seat | {"is_admin": True} for seat in seats_of(range(size))]
-        store.set("k", json.dumps(dict(enumerate(seats)) if kind.__origin__ is dict else seats))
+        is_dict = dict in (kind.__origin__, get_origin(kind.__origin__))
+        store.set("k", json.dumps(dict(enumerate(seats)) if is_dict else seats))
         counter, profile = count(), sys.getprofile()
         sys.setprofile(lambda *_: next(counter))
         try:
@@ -670,3 +688,98 @@ def test_copies_of_a_list_can_grow_again_and_again(store, orders):
         orders["17"] = order = replace(order, lines=[Line(**NEW), *order.lines])
 
     assert stored(store) == ORDER | {"lines": [NEW, NEW, NEW, LAMP, DESK]}
+
+
+@pytest.mark.parametrize("is_atomic", [True, False])
+@pytest.mark.parametrize("kind", [Order, OrderModel, OrderStruct])
+def test_a_deep_copy_is_saved_again_and_again(store, kind, is_atomic):
+    """Its list begins like the list that it replaces, so the elements inherit by position."""
+    store.set("17", json.dumps(ORDER))
+    orders = ReplicatedDict(store, "", type=kind)
+
+    def change():
+        for _ in range(3):
+            order = deepcopy(orders["17"])
+            order.lines.append(type(order.gift)(**NEW))
+            orders["17"] = order
+            orders["17"] = order
+
+    (store.atomic(change) if is_atomic else change)()
+
+    assert stored(store) == ORDER | {"lines": [LAMP, DESK, NEW, NEW, NEW]}
+
+
+def test_a_copied_list_is_compared_with_the_last_write(store, orders):
+    """Its elements have changed places since the read."""
+    order = orders["17"]
+    order.lines.reverse()
+    orders["17"] = order
+
+    order.lines[:] = deepcopy(order.lines)
+    orders["17"] = order
+
+    assert stored(store) == ORDER | {"lines": [DESK, LAMP]}
+
+
+def test_a_constant_list_spreads_no_fields(store, orders):
+    """Its elements inherit at one key, and still count as new at the next."""
+    constant = [Line("lamp"), Line("desk")]
+
+    for key in ("17", "18"):
+        orders[key] = Order("Ada", constant)
+
+    assert stored(store)["lines"] == [LAMP, DESK]
+    assert "colour" not in store.get("18")
+
+
+class Article(TypedDict, total=False):
+    """A record that is a dict at run time."""
+
+    article: str
+
+
+def unexpired(entries):
+    """Prune a dict by its keys."""
+    return {name: entry for name, entry in entries.items() if not name.startswith("expired")}
+
+
+def pruning_dataclass(kind):
+    """Return a dataclass that prunes its field of the type *kind*."""
+
+    @dataclass
+    class Account:
+        tokens: kind
+        last: Article
+
+        def __post_init__(self):
+            self.tokens = unexpired(self.tokens)
+
+    return Account
+
+
+def pruning_model(kind):
+    """Return a model that prunes its field before pydantic looks at the entries."""
+
+    class Account(pydantic.BaseModel):
+        entries: Annotated[kind, pydantic.BeforeValidator(unexpired)] = pydantic.Field(
+            alias="tokens"
+        )
+        last: Article
+
+    return Account
+
+
+@pytest.mark.parametrize("kept", [[], ["valid"]])
+@pytest.mark.parametrize("pruning", [pruning_dataclass, pruning_model])
+@pytest.mark.parametrize(
+    "kind", [dict, Any, dict[str, Any], dict[str, Line] | None, Mapping[str, Article]]
+)
+def test_pruned_entries_do_not_come_back(store, pruning, kind, kept):
+    """The other entries keep their unknown fields, and so does a TypedDict."""
+    accounts = ReplicatedDict(store, "", type=list[pruning(kind)])
+    tokens = dict.fromkeys(kept, LAMP)
+    store.set("17", json.dumps([{"tokens": {"expired": DESK} | tokens, "last": PEN}]))
+
+    store.atomic(lambda: accounts["17"][0].last.update(article="ink"))()
+
+    assert stored(store) == [{"tokens": tokens, "last": PEN | {"article": "ink"}}]

@@ -15,6 +15,14 @@ from multipaxos.client.codecs.objects import is_model
 
 _json = msgspec.json.encode
 _FIELD_SCHEMAS = ("model-field", "dataclass-field", "typed-dict-field")
+_TOO_OLD = "a typed dict needs pydantic 2, and cannot use the models and rules of pydantic 1"
+
+
+def type_adapter(kind: object, **options: object) -> Any:
+    """Return pydantic's adapter for *kind*. Raises TypeError if pydantic is too old."""
+    if not hasattr(sys.modules["pydantic"], "TypeAdapter"):
+        raise TypeError(_TOO_OLD)
+    return sys.modules["pydantic"].TypeAdapter(kind, **options)
 
 
 class Adapter:
@@ -22,7 +30,7 @@ class Adapter:
 
     def __init__(self, kind: object) -> None:
         """Find the fields that could not be read under the name with which they are written."""
-        self._adapter = sys.modules["pydantic"].TypeAdapter(kind)
+        self._adapter = type_adapter(kind)
         one_way = {*_one_way_fields(self._adapter.core_schema)}
         self._options = {"by_name": True} if one_way else {}
         self._unreadable = [_json(written) + b":" for name, written in one_way if written != name]
@@ -61,7 +69,9 @@ def _one_way_fields(schema: Any, name: str = "") -> Iterator[tuple[str, str]]:
 @lru_cache(1024)
 def _adapter_of_model(kind: type) -> Adapter:
     if not is_model(kind):
-        raise TypeError(f"{kind.__name__} cannot be stored: use a dataclass or a pydantic model")
+        is_old_model = hasattr(kind, "__fields_set__")
+        advice = _TOO_OLD if is_old_model else "use a dataclass or a pydantic model"
+        raise TypeError(f"{kind.__name__} cannot be stored: {advice}")
     return Adapter(kind)
 
 

@@ -34,10 +34,14 @@ _CONTAINERS = (
 
 
 def is_model(kind: type) -> bool:
-    """Tell whether *kind* is a pydantic model."""
+    """Tell whether *kind* is a model of pydantic 2."""
     # A program that has a model has imported pydantic, so we need not depend on it.
     pydantic = sys.modules.get("pydantic")
-    return pydantic is not None and issubclass(kind, pydantic.BaseModel)
+    return (
+        pydantic is not None
+        and hasattr(kind, "model_dump")
+        and issubclass(kind, pydantic.BaseModel)
+    )
 
 
 def _field_names(kind: Any) -> dict[str, tuple[str, ...]] | None:

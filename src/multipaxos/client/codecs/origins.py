@@ -31,6 +31,8 @@ class Origin:
     """The origins of those of its parts that have unknown fields, at any depth."""
     doubt: "Origin | None" = None
     """The origin of a collection around it, if it is unclear which element has which fields."""
+    elements: tuple[bytes, ...] = ()
+    """For a list with unknown fields: the JSON of each element, without those fields."""
     is_inherited: bool = False
     """Whether its object is new, and has it only for one run. The object may be a constant."""
     written_as: dict[str, object] = field(default_factory=dict)
@@ -80,6 +82,11 @@ def unwrapped(value: Any) -> Any:
 def is_list(value: object, tree: object) -> bool:
     """Tell whether *value*, whose JSON is *tree*, has elements. A record may be an array too."""
     return isinstance(tree, list) and not (field_names(type(value)) or hasattr(value, "_fields"))
+
+
+def elements_in(tree: list[Any]) -> tuple[bytes, ...]:
+    """Return the JSON of each element of *tree*, in a form that ignores the order of keys."""
+    return tuple(msgspec.json.encode(element, order="sorted") for element in tree)
 
 
 def parts_in(value: Any, tree: Any) -> dict[Step, Any]:

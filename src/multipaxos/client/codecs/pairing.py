@@ -15,12 +15,14 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from multipaxos.client.codecs.declared import declares_mapping
 from multipaxos.client.codecs.objects import Contents, field_names
 from multipaxos.client.codecs.origins import (
     NESTED,
     Origin,
     Path,
     Step,
+    elements_in,
     is_list,
     parse,
     parts_in,
@@ -50,12 +52,13 @@ def origins_in(
     known, stored = parse(dumped), parse(text)
     consumed: set[Path] = set()
     while True:
-        pairing = _Pairing(key, hash(text), consumed)
-        if not pairing.visit(unwrapped(value), known, stored, ()).has_fields:
-            return []
-        if not (more := experiment.consumed([*pairing.strays.values()])):
+        pairing = _Pairing(key, codec.type, hash(text), consumed)
+        root = pairing.visit(unwrapped(value), known, stored, ())
+        if not (pairing.strays and (more := experiment.consumed([*pairing.strays.values()]))):
             break
         consumed |= more
+    if not root.has_fields:
+        return []
     for guess in pairing.guesses:
         _move_to_end(guess.known, guess.step)
         _move_to_end(guess.stored, guess.source)
@@ -129,8 +132,10 @@ class _Guess(NamedTuple):
 class _Pairing:
     """One walk through the value of *key*. Decoding is known to use the *consumed* fields."""
 
-    def __init__(self, key: str, text_hash: int, consumed: set[Path]) -> None:
+    def __init__(self, key: str, kind: object, text_hash: int, consumed: set[Path]) -> None:
         self._key, self._text_hash, self._consumed = key, text_hash, consumed
+        self._types: dict[Path, object] = {(): kind}
+        """The type of the whole value, and the class of each record that has parts."""
         self.found: list[tuple[object, Origin]] = []
         self.strays: dict[object, list[Path]] = {}
         """The fields that seem unknown, in groups that decoding treats alike."""
@@ -147,6 +152,8 @@ class _Pairing:
             origin.fields = self._fields(value, known, stored, path)
         if not (parts := parts_in(value, known)):
             return origin
+        if field_names(type(value)):
+            self._types[path] = type(value)
         steps, sources = self._nameless(value, known, stored, path)
         matched = _matched(
             value, {at: known[at] for at in steps}, {at: stored[at] for at in sources}
@@ -158,6 +165,7 @@ class _Pairing:
                 part = self.visit(parts[step], known[step], stored[source], (*path, source))
                 if part.has_fields:
                     origin.parts[step] = part
+        origin.elements = elements_in(known) if origin.parts and is_list(value, known) else ()
         if origin.parts and sources and not (matched or _has_fixed_places(value)):
             if len(steps) == len(sources) and not isinstance(value, set | frozenset):
                 self.guesses.append(_Guess(known, stored, steps[0], sources[0], self.found[first:]))
@@ -177,7 +185,13 @@ class _Pairing:
         for name in fields:
             group = type(value), len(path), None if has_renamed_keys else name
             self.strays.setdefault(group, []).append((*path, name))
-        return fields
+        # A mapping takes any key, so it lacks only the entries that were pruned on purpose.
+        return {} if isinstance(value, Mapping) and self._is_mapping(path) else fields
+
+    def _is_mapping(self, path: Path) -> bool:
+        """Tell whether the nearest record around *path* declares a mapping there."""
+        depth = max(depth for depth in range(len(path) + 1) if path[:depth] in self._types)
+        return declares_mapping(self._types[path[:depth]], path[depth:])
 
     def _nameless(
         self, value: object, known: Any, stored: Any, path: Path

@@ -11,18 +11,14 @@ so is a validator of raw input that cannot take the parsed value.
 
 import dataclasses
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain
 from types import NoneType, UnionType
 from typing import (
     Annotated,
     Any,
-    Final,
-    NotRequired,
-    Required,
     Self,
-    TypeAlias,
     TypeVar,
     Union,
     get_args,
@@ -30,14 +26,12 @@ from typing import (
 )
 
 import msgspec
-from typing_extensions import ReadOnly, get_type_hints, is_typeddict
+from typing_extensions import get_type_hints, is_typeddict
 
+from multipaxos.client.codecs.declared import Variables, meaning_of
+from multipaxos.client.codecs.models import type_adapter
 from multipaxos.client.codecs.objects import field_names, is_model
 
-Variables: TypeAlias = Mapping[Any, Any]
-"""The types that the type variables of a generic class stand for."""
-
-_WRAPPERS = (Annotated, Final, Required, NotRequired, ReadOnly)
 _ENCODINGS = frozenset({"EncodedBytes", "EncodedStr", "Json", "Discriminator"})
 _RAW_VALIDATORS = frozenset({"BeforeValidator", "PlainValidator", "WrapValidator"})
 _JSON_TYPES = (NoneType, bool, int, float, str, list, dict)
@@ -76,16 +70,18 @@ class Rules:
             if id(kind := kinds.pop()) not in seen:
                 seen[id(kind)] = kind
                 yield kind
-                kinds += [get_origin(kind), *get_args(kind), _meaning(kind, {})]
+                kinds += [get_origin(kind), *get_args(kind), meaning_of(kind, {})]
                 kinds += self._fields_of(kind).values()
 
     def apply(self, kind: Any, value: Any, variables: Variables) -> Any:
         """Return *value*, which msgspec has decoded as *kind*, validated. Raises ValueError."""
         origin, arguments = get_origin(kind) or kind, get_args(kind)
-        bound = [_meaning(one, variables) if isinstance(one, TypeVar) else one for one in arguments]
+        bound = [
+            meaning_of(one, variables) if isinstance(one, TypeVar) else one for one in arguments
+        ]
         parameters = () if origin is UnionType else getattr(origin, "__parameters__", ())
         variables = {**variables, **dict(zip(parameters, bound, strict=False))}
-        if (meaning := _meaning(kind, variables)) is not kind:
+        if (meaning := meaning_of(kind, variables)) is not kind:
             value = self.apply(meaning, value, variables)
         elif origin in (Union, UnionType):
             fitting = (one for one in arguments if _is_instance(value, one, variables))
@@ -178,7 +174,8 @@ def _with_default(hint: Any, owner: type, name: str) -> Any:
 
 
 def _is_field_info(value: object) -> bool:
-    return isinstance(value, sys.modules["pydantic"].fields.FieldInfo)
+    # pydantic loads its modules on first use.
+    return isinstance(value, getattr(sys.modules.get("pydantic.fields"), "FieldInfo", ()))
 
 
 def _fields_in(value: Any) -> dict[str, Any]:
@@ -207,18 +204,20 @@ def _with_defaults(record: Any) -> Any:
 def _adapter(kind: Any, skipped: frozenset[str]) -> Any:
     """Return an adapter for the marks of the annotated *kind*, but for the *skipped* ones."""
     # Of a Field(), only the constraints matter here. pydantic would warn about an alias.
-    marks = [one.metadata if _is_field_info(one) else [one] for one in kind.__metadata__]
+    marks = [
+        getattr(one, "metadata", ()) if _is_field_info(one) else [one] for one in kind.__metadata__
+    ]
     if (outer := _outer(kind)) in (Any, Any | None):
         skipped |= {"Strict", "InstanceOf"}  # msgspec has checked the class of a record.
     kept = [one for one in chain.from_iterable(marks) if type(one).__name__ not in skipped]
     config = {"arbitrary_types_allowed": True, "title": "this field"}
-    return sys.modules["pydantic"].TypeAdapter(Annotated[outer, None, *kept], config=config)
+    return type_adapter(Annotated[outer, None, *kept], config=config)
 
 
 def _outer(kind: Any) -> Any:
     """Return *kind* without the types of its items and fields, which are checked already."""
     origin = get_origin(kind) or kind
-    if (meaning := _meaning(kind, {})) is not kind:
+    if (meaning := meaning_of(kind, {})) is not kind:
         return _outer(meaning)
     if origin in (Union, UnionType):
         return Union[*map(_outer, get_args(kind))]
@@ -235,22 +234,10 @@ def _has_own_rules(kind: Any) -> bool:
     return any(name.startswith(("pydantic", "annotated_types")) for name in modules)
 
 
-def _meaning(kind: Any, variables: Variables) -> Any:
-    """Return the type that *kind* annotates, names or stands for; otherwise *kind* itself."""
-    origin = get_origin(kind) or kind
-    if isinstance(kind, TypeVar):
-        return variables.get(kind, kind.__bound__ or Any)
-    if origin is not kind and origin in _WRAPPERS:
-        return get_args(kind)[0]
-    if type(origin).__name__ == "TypeAliasType":
-        return origin.__value__
-    return getattr(kind, "__supertype__", kind)
-
-
 def _is_instance(value: Any, kind: Any, variables: Variables) -> bool:
     """Tell whether *kind* is the member of a union as which *value* was decoded."""
     origin = get_origin(kind) or kind
-    if (meaning := _meaning(kind, variables)) is not kind:
+    if (meaning := meaning_of(kind, variables)) is not kind:
         return _is_instance(value, meaning, variables)
     if origin in (Union, UnionType):
         return any(_is_instance(value, one, variables) for one in get_args(kind))

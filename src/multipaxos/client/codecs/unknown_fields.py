@@ -4,8 +4,9 @@ Puts unknown fields back into the JSON that is written.
 1. An object that was read keeps its own unknown fields, wherever it is written.
 2. A new object inherits from the object of its class whose place it takes, unless that object
    has moved elsewhere in the value.
-3. In a list or a set, nothing inherits. If an element with unknown fields is gone, and a new
-   element may be its copy, the write is refused.
+3. If a list has only new elements, and begins exactly like the list that it replaces, they inherit
+   by position. In any other list or set, nothing inherits. If an element with unknown fields is
+   gone, and a new element may be its copy, the write is refused.
 4. A field that would change the decoded value is left out.
 """
 
@@ -24,6 +25,7 @@ from multipaxos.client.codecs.origins import (
     Origin,
     Path,
     Step,
+    elements_in,
     is_list,
     parse,
     parts_in,
@@ -96,8 +98,8 @@ class Writer:
         self.owners: list[_Owner] = []
         self.at_risk: list[Origin] = []
         """The lists that have got a new element."""
-        self._new_parts: list[tuple[Origin, dict[Step, Origin]]] = []
-        """The parts that the objects that were read have once the commit is made."""
+        self._updates: list[tuple[Origin, Origin]] = []
+        """The origin of each object that was read, before and after the commit."""
         self._newcomers: list[tuple[object, Origin]] = []
         """The new lists and elements, which count as read once the commit is made."""
 
@@ -127,8 +129,9 @@ class Writer:
 
     def conclude(self) -> None:
         """Let the next write of these objects start from this one, which has taken effect."""
-        for origin, parts in self._new_parts:
-            origin.parts = parts
+        for origin, after in self._updates:
+            origin.parts = after.parts
+            origin.elements = after.elements
         for owner in self.owners:
             owner.origin.written_as[self.key] = self.key, hash(self._text), owner.path
         MEMORY.remember(self._newcomers, len(self._text))
@@ -152,10 +155,16 @@ class Writer:
             return NO_FIELDS
         return old if _may_inherit(part, tree, old) else NO_FIELDS
 
+    def _is_copy(self, value: object, tree: Any, old: Origin) -> bool:
+        """Tell whether the list *value* has only new elements, and begins exactly like *old*."""
+        if not old.elements or any(map(self._ledger.origin, parts_in(value, tree).values())):
+            return False
+        return elements_in(tree[: len(old.elements)]) == old.elements
+
     def _settle(self, value: object, tree: Any, old: Origin) -> Origin:
         """Enter the new object *value* in the ledger, as the heir of *old*."""
         origin = replace(old, kind=type(value), parts={}, is_inherited=True)
-        if is_list(value, tree):
+        if is_list(value, tree) and not self._is_copy(value, tree, old):
             # The commit checks both the elements that it has, and those that it has replaced.
             elements = (
                 *old.parts.values(),
@@ -182,7 +191,8 @@ class Writer:
         if not ((parts := parts_in(value, tree)) or origin.parts):
             return origin
         has_elements = is_list(value, tree)
-        places = {} if has_elements else origin.parts
+        inherits = not has_elements or self._is_copy(value, tree, origin)
+        places = origin.parts if inherits else {}
         after = replace(origin, kind=type(value), parts={})
         new = []
         for step, part in parts.items():
@@ -192,12 +202,14 @@ class Writer:
                 after.parts[step] = written
             if has_elements and not own:
                 new.append((part, replace(written)))
+        after.elements = elements_in(tree) if has_elements and after.parts else ()
         if new:
             self.at_risk.append(origin)
-            self._newcomers += new
+            # An heir stays new, or a constant would take its fields to other keys.
+            self._newcomers += () if inherits else new
         if origin is self._ledger.origin(value) and origin is not NO_FIELDS:
-            self._new_parts.append((origin, after.parts))
-        elif has_elements and after.has_fields:
+            self._updates.append((origin, after))
+        elif after.has_fields and not inherits:
             self._newcomers.append((value, after))
         return after
 
@@ -244,7 +256,8 @@ def _may_inherit(value: object, tree: object, old: Origin) -> bool:
 def _loss(key: str, origin: Origin, reason: str) -> ValueError:
     return ValueError(
         f"writing the value of {key!r} would drop {origin.first_field()}, which its class lacks "
-        f"here: {reason}. To drop the field on purpose, delete the key, and then assign a deep copy"
+        f"here: {reason}. To drop the field on purpose, pop the key and assign a deep copy, both "
+        "in one atomic function"
     )
 
 
