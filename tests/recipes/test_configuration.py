@@ -113,3 +113,18 @@ def test_refresh_shows_all_acknowledged_writes(stage):
     stage.wait(1)
 
     assert seen == [("a", "2"), ("a", "3")]
+
+
+def test_a_change_copies_nothing_and_disturbs_no_loop(store):
+    """A copy for each change would make a large view lag."""
+    store.set_many({"c/a": "1", "c/b": "2"})
+    seen = SimpleQueue()
+
+    with Configuration(store, "c/", on_change=lambda *change: seen.put(change)) as view:
+        texts = view._texts  # noqa: SLF001
+        names = iter(view)
+        store.set("c/c", "3")
+
+        assert seen.get() == ("c", "3")
+        assert view._texts is texts  # noqa: SLF001
+        assert [*names] == ["a", "b"]

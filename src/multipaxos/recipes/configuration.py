@@ -103,7 +103,7 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
         self._warns_of_json = json is None and type is None
         self._on_change = on_change
         self._texts: dict[str, str] = {}
-        """The values. The dict is replaced but never mutated."""
+        """The values. Another thread changes them, so a loop needs a copy, which is atomic."""
         self._read_in: dict[str, int] = {}
         """The link as of which each key was last read."""
         self._from_link = 0
@@ -136,7 +136,7 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
 
     @override
     def __iter__(self) -> Iterator[str]:
-        return iter(self._current())
+        return iter(dict(self._current()))
 
     @override
     def __len__(self) -> int:
@@ -144,7 +144,8 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
 
     def copy(self) -> dict[str, V]:
         """Return an ordinary dict of the settings, as they are now."""
-        return {name: self._decode(name, text) for name, text in self._current().items()}
+        texts = dict(self._current())
+        return {name: self._decode(name, text) for name, text in texts.items()}
 
     @override
     def items(self) -> ItemsView[str, V]:
@@ -233,19 +234,20 @@ class BaseConfiguration(Recipe, Mapping[str, V], Generic[V]):
     def _apply(self, change: Change) -> None:
         name = (change.key or "").removeprefix(self._prefix)
         with self._changing:
-            before, self._from_link = self._texts, max(self._from_link, change.link)
+            self._from_link = max(self._from_link, change.link)
             if change.key is not None and not self._was_read(change):
-                texts = {**before, name: change.value}
+                before = {name: self._texts.get(name)}
                 if change.value is None:
-                    del texts[name]
-                self._texts = texts
+                    self._texts.pop(name, None)
+                else:
+                    self._texts[name] = change.value
                 self._report(before, [name])
 
     def _was_read(self, change: Change) -> bool:
         # A read may precede writes in its own link, so it covers only the links before.
         return change.link < max(self._from_link, self._read_in.get(change.key, 0))
 
-    def _report(self, before: Mapping[str, str], names: list[str]) -> None:
+    def _report(self, before: Mapping[str, str | None], names: list[str]) -> None:
         """Report those of the *names* that had another text *before*."""
         for name in names:
             if before.get(name) != (text := self._texts.get(name)):
