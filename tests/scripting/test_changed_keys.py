@@ -6,7 +6,7 @@ import pytest
 from immutables import Map
 from immutables.map import Map as PureMap
 
-from multipaxos.machines.changed_keys import changed_keys
+from multipaxos.machines.changed_keys import changed_keys, unshared
 from multipaxos.machines.dictionary import Dictionary
 from multipaxos.machines.keyspace.databases import tagged
 from multipaxos.machines.keyspace.entries import SECOND
@@ -16,10 +16,11 @@ from multipaxos.machines.workspace import Workspace
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 1, 16, 17, 500, 5000])
-def test_exactly_the_changed_keys_are_found(size: int) -> None:
+@pytest.mark.parametrize("kind", [Map, PureMap], ids=["compiled", "pure"])
+def test_exactly_the_changed_keys_are_found(size: int, kind: type) -> None:
     """Whatever shape the tree has, and although values look like keys."""
     rng, names = Random(size), [str(number) for number in range(2 * size + 9)]
-    old = new = Map({name: rng.choice(names) for name in names[:size]})
+    old = new = kind({name: rng.choice(names) for name in names[:size]})
     for _ in range(60):
         key = rng.choice(names)
         is_deleted = key in new and rng.random() < 0.7
@@ -28,9 +29,20 @@ def test_exactly_the_changed_keys_are_found(size: int) -> None:
         assert changed_keys(old, new) == {name for name in names if old.get(name) != new.get(name)}
 
 
-def test_the_keys_are_found_without_the_compiled_library() -> None:
+def test_few_keys_are_visited_without_the_compiled_library() -> None:
+    """A write to a user's machine would otherwise cost as much as its whole state."""
+    old = PureMap({str(number): number for number in range(5000)})
+
+    visited = unshared(old, old.set("7", 0))
+
+    assert "7" in visited
+    assert len(visited) < 300
+    assert {*map(type, visited)} == {str, int}
+
+
+def test_the_keys_are_found_in_a_map_of_an_unknown_layout() -> None:
     """All keys are then compared."""
-    assert changed_keys(PureMap(a="x", b="x"), PureMap(b="x", c="x")) == {"a", "c"}
+    assert changed_keys({"a": "x", "b": "x"}, {"b": "x", "c": "x"}) == {"a", "c"}
 
 
 @pytest.mark.parametrize("database", [0, 3])

@@ -1,11 +1,14 @@
 """Finds the keys that differ between two versions of the data, without visiting every key."""
 
+from collections.abc import Callable
 from gc import get_referents
 from typing import Any
 
 from immutables import Map
 
 _BRANCHES = frozenset({"map_array_node", "map_bitmap_node", "map_collision_node"})
+_PYTHON_BRANCHES = frozenset({"BitmapNode", "CollisionNode"})
+"""The branches if the library was installed without its C extension."""
 
 
 def changed_keys(old: "Map[str, Any]", new: "Map[str, Any]") -> set[str]:
@@ -20,18 +23,42 @@ def unshared(old: "Map[str, Any]", new: "Map[str, Any]") -> list[Any]:
 
     An ``immutables.Map`` is a tree, and a modified copy shares all unchanged branches with the
     original. This function skips the shared branches. The library does not expose the branches, so
-    they are found with ``gc.get_referents``.
+    they are found with ``gc.get_referents``, or through private attributes without the C extension.
     """
-    before, after = get_referents(old), get_referents(new)
-    if not (before and _BRANCHES.issuperset(type(root).__name__ for root in before + after)):
-        return [*old, *new]  # The library is not compiled, or is built in another way.
+    before = [getattr(old, "_Map__root", None)]
+    after = [getattr(new, "_Map__root", None)]
+    if all(
+        type(root).__name__ in _PYTHON_BRANCHES and hasattr(root, "array")
+        for root in before + after
+    ):
+        return _unshared_leaves(before, after, _PYTHON_BRANCHES, _python_children)
+    before = get_referents(old)
+    after = get_referents(new)
+    if before and all(type(root).__name__ in _BRANCHES for root in before + after):
+        return _unshared_leaves(before, after, _BRANCHES, get_referents)
+    return [*old, *new]  # The library is built in another way.
+
+
+def _python_children(*branches: Any) -> list[Any]:
+    # Keys and values alternate. Beside a branch, a placeholder stands for the key.
+    children = []
+    for branch in branches:
+        for key, value in zip(branch.array[::2], branch.array[1::2], strict=True):
+            children += [value] if type(value).__name__ in _PYTHON_BRANCHES else [key, value]
+    return children
+
+
+def _unshared_leaves(
+    before: list[Any], after: list[Any], names: frozenset[str], children: Callable[..., list[Any]]
+) -> list[Any]:
+    """Walk down two trees level by level. The classes of their branches have these *names*."""
     leaves: list[Any] = []
     while level := before + after:
-        branches = {kind for kind in {*map(type, level)} if kind.__name__ in _BRANCHES}
+        branches = {kind for kind in {*map(type, level)} if kind.__name__ in names}
         leaves += [one for one in level if type(one) not in branches]
         shared = {*map(id, before)}.intersection(map(id, after))
         before, after = (
-            get_referents(*[one for one in side if type(one) in branches and id(one) not in shared])
+            children(*[one for one in side if type(one) in branches and id(one) not in shared])
             for side in (before, after)
         )
     return leaves
