@@ -31,6 +31,11 @@ def test_old_links_replay_as_they_did_in_their_release(path: Path) -> None:
         assert now == then, f"{link} has changed: see 'Add a Redis command' in CONTRIBUTING.md"
 
 
+def test_the_newest_version_has_old_links() -> None:
+    """Otherwise nothing would notice a change to it after its release."""
+    assert any(f'"version": {RELEASE},' in path.read_text() for path in OLD.glob("*.jsonl"))
+
+
 @pytest.mark.parametrize("data", [b"\xff", b"a\0", PACKED.encode() + b"QQ=="])
 def test_the_fourth_version_packs_the_binary_values_that_it_finds(data: bytes) -> None:
     """Their bytes, their expiry and their keys stay."""
