@@ -40,6 +40,11 @@ def import_reactor() -> Any:
     try:
         if hasattr(select, "epoll") and REACTOR not in sys.modules:
             _install_lean_reactor()
+        elif hasattr(select, "poll") and REACTOR not in sys.modules:
+            # On macOS, Twisted would choose select(), which drops descriptors from 1,024 on.
+            from twisted.internet import pollreactor  # noqa: PLC0415 - Windows lacks it
+
+            pollreactor.install()  # type: ignore[no-untyped-call]
         from twisted.internet import reactor  # noqa: PLC0415 - importing installs it
     finally:
         if is_spared:

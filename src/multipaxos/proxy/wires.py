@@ -62,7 +62,8 @@ class TcpWire(Protocol):
     @override
     def connectionMade(self) -> None:
         self._tcp = self.transport
-        self._tcp.setTcpNoDelay(True)
+        with suppress(OSError):  # macOS refuses options once the server has reset the connection.
+            self._tcp.setTcpNoDelay(True)
         self._establish()
 
     @override

@@ -157,8 +157,14 @@ def resident_bytes() -> int:
     try:
         pages = int(Path("/proc/self/statm").read_text(encoding="ascii").split()[1])
     except OSError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+        return peak_bytes()
     return pages * resource.getpagesize()
+
+
+def peak_bytes() -> int:
+    """Return the peak of this process's resident memory. It is unavailable on Windows."""
+    unit_bytes = 1 if sys.platform == "darwin" else 1024
+    return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * unit_bytes
 
 
 def _used_of(limit_bytes: int) -> int:

@@ -4,6 +4,7 @@ import errno
 import fcntl
 import os
 import resource
+import select
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -15,6 +16,9 @@ from pathlib import Path
 from typing import TypeVar
 
 T = TypeVar("T")
+
+SELECTED_SOCKETS = 1024
+"""select() takes only the descriptors below this number."""
 
 # -------------------------------------------------------------------------------------------- files
 
@@ -29,6 +33,8 @@ def open_private(path: Path, *, is_new: bool = False) -> int:
 
 def allow_open_files(wanted: int) -> int:
     """Raise the limit on open files towards *wanted*, and return how many of them it allows."""
+    if not hasattr(select, "poll"):  # Some builds of Python for macOS lack it.
+        wanted = min(wanted, SELECTED_SOCKETS)
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return wanted

@@ -1,11 +1,10 @@
 """How much memory and processor time this process has used."""
 
 import os
-import sys
 from contextlib import suppress
 from typing import NamedTuple
 
-from multipaxos.system.memory import resident_bytes
+from multipaxos.system.memory import peak_bytes, resident_bytes
 from multipaxos.system.platforms import IS_WINDOWS
 
 with suppress(ImportError):  # Windows lacks it.
@@ -26,5 +25,4 @@ def process_usage() -> Usage:
     if IS_WINDOWS:
         return Usage(0, 0, *os.times()[:2])
     used, resident = resource.getrusage(resource.RUSAGE_SELF), resident_bytes()
-    peak = used.ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-    return Usage(resident, max(resident, peak), used.ru_utime, used.ru_stime)
+    return Usage(resident, max(resident, peak_bytes()), used.ru_utime, used.ru_stime)

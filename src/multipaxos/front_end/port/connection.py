@@ -160,8 +160,9 @@ class ClientConnection(Protocol):
         caller = self.intake.caller._replace(
             number=self.port.statistics.connections_opened,
             peer=_address_text(self.tcp.getPeer()),
-            own=_address_text(self.tcp.getHost()),
         )
+        with suppress(OSError):  # The client may be gone already.
+            caller = caller._replace(own=_address_text(self.tcp.getHost()))
         self.intake.become(caller)
         self._silence.set(self.port.clock, IDLE_SECONDS_MAX, self._check_silence)
         self.session.log_in_without_password(None)

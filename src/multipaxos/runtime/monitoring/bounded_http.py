@@ -1,15 +1,18 @@
 """An HTTP server with limits on connections, idle time and request size."""
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.interfaces import IAddress
 from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.web.resource import Resource
 from twisted.web.server import Request, Site
 from typing_extensions import override
+
+from multipaxos.loop.reactor import TcpTransport
 
 HEADERS = {
     "Server": "multipaxos",
@@ -105,6 +108,10 @@ class _Site(Site):
 
 class _Connection(ProtocolWrapper):
     """A connection that closes on any error."""
+
+    def setTcpNoDelay(self, enabled: bool) -> None:  # noqa: FBT001, N802 - Twisted calls it
+        with suppress(OSError):  # macOS refuses options once the client has reset the connection.
+            cast("TcpTransport", self.transport).setTcpNoDelay(enabled)
 
     @override
     def dataReceived(self, data: bytes) -> None:

@@ -1,11 +1,22 @@
 """Lets a server or a proxy hear of each exception that Twisted has caught."""
 
 from collections.abc import Callable
+from traceback import walk_tb
 from typing import cast
 
 from twisted.logger import ILogObserver, LogEvent, LogLevel, globalLogBeginner
 
 from multipaxos.runtime.operations.exit_deadline import exit_at_the_latest
+
+_SOCKET_SETUP = (
+    "twisted.internet.tcp.Port.doRead",
+    "twisted.internet.tcp.Connection.setTcpNoDelay",
+)
+"""
+The functions that may report an error if the other end has already reset a new connection.
+
+Depending on the system, accept() then fails or gives no address, or the socket refuses options.
+"""
 
 
 def stop_at_failures(stop: Callable[[BaseException | None], None]) -> None:
@@ -19,12 +30,24 @@ def stop_at_failures(stop: Callable[[BaseException | None], None]) -> None:
     def observe(event: LogEvent) -> None:
         if event.get("log_level") is not LogLevel.critical:
             return
-        # The stop itself may fail unnoticed, so first make sure that the process exits.
-        exit_at_the_latest()
         # Twisted's ports and its reactor report through log.err(), which uses the older key.
         failure = event.get("log_failure") or event.get("failure")
+        if failure is not None and _concerns_one_socket(failure.value):
+            return
+        # The stop itself may fail unnoticed, so first make sure that the process exits.
+        exit_at_the_latest()
         stop(None if failure is None else failure.value)
 
     globalLogBeginner.beginLoggingTo(
         [cast("ILogObserver", observe)], redirectStandardIO=False, discardBuffer=True
     )
+
+
+def _concerns_one_socket(error: BaseException) -> bool:
+    """Tell whether Twisted met *error* while it set up a socket, and outside our code."""
+    functions = [
+        f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}"
+        for frame, _ in walk_tb(error.__traceback__)
+    ]
+    is_ours = any(name.startswith("multipaxos.") for name in functions)
+    return not is_ours and any(name in _SOCKET_SETUP for name in functions)

@@ -1,0 +1,112 @@
+"""A server and a proxy whose sockets behave as on macOS."""
+
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, contextmanager, suppress
+
+import pytest
+from tests.live.cluster import WAIT_SECONDS_MAX
+
+from multipaxos.configuration.config import Config
+from multipaxos.instruments.cli.processes import loopback_servers, wait_until, write_config
+from multipaxos.system.native import native
+
+pytestmark = [pytest.mark.live, pytest.mark.parametrize("role", ["server", "proxy"])]
+
+# After the accept, the first byte from a client says which call fails as if after a reset.
+FAILING_CALLS = """
+import errno, socket
+
+def fail(*_):
+    raise OSError(errno.EINVAL, "Invalid argument")
+
+class Reset(socket.socket):
+    setsockopt = getsockname = getpeername = shutdown = fail
+
+def accept(listener, plain=socket.socket.accept):
+    client, address = plain(listener)
+    first = client.recv(1, socket.MSG_PEEK)
+    if first == b"1":
+        raise OSError(errno.EPROTO, "Protocol error")
+    if first == b"2":
+        return client, None
+    return Reset(fileno=client.detach()) if first == b"3" else client, address
+
+socket.socket.accept = accept
+"""
+NO_EPOLL = """
+import select
+from twisted.python.runtime import platform
+platform.isLinux = lambda: False
+platform.isMacOSX = lambda: True
+vars(select).pop("epoll", None)
+"""
+
+
+def ask(connection, request=b"PING\r\n"):
+    """Return the beginning of the reply; nothing if the connection is lost."""
+    with suppress(ConnectionError):
+        connection.sendall(request)
+        return connection.recv(100)
+    return b""
+
+
+def ask_at(address, *request):
+    """Do the same on a new connection."""
+    with (
+        suppress(ConnectionError),
+        socket.create_connection(address.endpoint, WAIT_SECONDS_MAX) as connection,
+    ):
+        return ask(connection, *request)
+    return b""
+
+
+@contextmanager
+def running(role, folder, preamble):
+    """Yield the addresses of a process that has run the *preamble*; the clients' is first."""
+    server, proxy, other = loopback_servers("ABC").values()
+    write_config(folder / "c.toml", Config(cluster="main", servers={"A": server}))
+    commands = {"server": (["server", "A", "--state-dir", "state"], [server.client, other.peer])}
+    if role == "proxy":
+        commands[role] = ["proxy", "--listen", str(proxy.client)], [proxy.client, other.client]
+    with ExitStack() as stack:
+        for name, (words, addresses) in commands.items():
+            program = preamble * (name == role) + "\nfrom multipaxos.cli import main; main()"
+            options = ["--config", "c.toml", "--metrics", str(addresses[1])]
+            process = subprocess.Popen(
+                [sys.executable, "-c", program, *words, *options], cwd=folder
+            )
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            assert wait_until(
+                lambda at=addresses[0]: ask_at(at) == b"+PONG\r\n", seconds=WAIT_SECONDS_MAX
+            )
+        yield addresses
+
+
+def test_an_error_of_one_socket_halts_nothing(role, tmp_path):
+    """A port scan or a health check resets its connection at once."""
+    with running(role, tmp_path, FAILING_CALLS) as addresses:
+        for address in addresses:
+            for first in (b"1", b"2", b"3"):
+                ask_at(address, first + b" / HTTP/1.0\r\n\r\n")
+
+        assert ask_at(addresses[0], b"SET k v\r\n") == b"+OK\r\n"
+
+
+@pytest.mark.parametrize("has_poll", [True, False])
+def test_each_of_more_than_1024_clients_gets_an_answer(role, tmp_path, has_poll):
+    """A Python without poll cannot serve them all, and tells the others so."""
+    if native.allow_open_files(2000) < 2000:
+        pytest.skip("it needs 2,000 open files")
+    preamble = NO_EPOLL + ("" if has_poll else "del select.poll")
+
+    with running(role, tmp_path, preamble) as addresses, ExitStack() as stack:
+        connections = (
+            socket.create_connection(addresses[0].endpoint, WAIT_SECONDS_MAX) for _ in range(1100)
+        )
+        replies = {ask(stack.enter_context(connection)) for connection in connections}
+
+    refusals = set() if has_poll else {b"-ERR max number of clients reached\r\n"}
+    assert replies == {b"+PONG\r\n", *refusals}
