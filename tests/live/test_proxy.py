@@ -154,3 +154,17 @@ def test_a_count_is_exact_while_masters_freeze_and_die(cluster: LiveCluster) -> 
         assert counts == [*range(1, len(counts) + 1)]
         assert "multipaxos_proxy_timeouts_total 0.0" in shown
         assert (logged(process, "stop"), process.wait()) == ("has stopped", 0)
+
+
+def test_control_characters_reach_the_log_escaped(cluster: LiveCluster) -> None:
+    """A client chooses the name of an unknown command, and join relays the text as it is."""
+    address = loopback_servers("P")["P"].client
+    with proxy(cluster, "--listen", str(address)) as process:
+        logged(process, "start")
+        with (
+            redis.Redis(*address.endpoint, password="secret", **PLAIN) as client,
+            pytest.raises(redis.ResponseError),
+        ):
+            client.execute_command("\x1b[2J\a")
+
+        assert logged(process, "refused").startswith(r"refused \x1b[2J\x07 ")

@@ -79,8 +79,9 @@ class _Log:
         self._log(logging.WARNING, event, text, fields)
 
     def _log(self, level: int, event: str, text: str, fields: object) -> None:
+        text = printable(text, length_max=2000)
         extra = {"event": event, "text": text, "fields": fields}
-        LOGGER.log(level, "proxy: %s", printable(text, length_max=2000), extra=extra)
+        LOGGER.log(level, "proxy: %s", text, extra=extra)
 
 
 class ProxyProcess:
