@@ -239,3 +239,17 @@ def test_both_stores(multipaxos_store):
     (windows.folder / "test_it.py").write_text(tests)
 
     assert "1 passed" in windows.start("-m", "pytest", "--multipaxos-isolate").finish()
+
+
+def test_grade_starts_a_quoted_path_whose_python_writes_utf_8(windows):
+    """The path of this Python has spaces."""
+    (windows.folder / "class/ann").mkdir(parents=True)
+    (windows.folder / "class/ann/server.py").write_text("raise SystemExit('größe')", "utf-8")
+    program = """
+import sys
+from multipaxos.cli import main
+command = f'"{sys.executable}" server.py'
+main(["course", "grade", "class/ann", "--one", "--timeout", "60", "--command", command])
+"""
+
+    windows.start("-c", program).wait_for("größe")

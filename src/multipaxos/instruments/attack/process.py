@@ -86,8 +86,9 @@ class Process:
                 stdout=subprocess.PIPE,
                 stderr=log,
                 cwd=folder,
-                # Otherwise Python would iterate over a set of strings in another order each time.
-                env={**os.environ, "PYTHONHASHSEED": "0"},
+                # Otherwise Python would iterate over a set of strings in another order each time,
+                # and would write in the code page of Windows.
+                env={**os.environ, "PYTHONHASHSEED": "0", "PYTHONIOENCODING": "utf-8"},
                 start_new_session=True,
             )
         assert self._child.stdin is not None

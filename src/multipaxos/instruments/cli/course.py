@@ -34,6 +34,7 @@ from multipaxos.instruments.course.hand_ins import ExportError, HandIn, one_hand
 from multipaxos.instruments.course.milestones import MILESTONES, Milestone
 from multipaxos.instruments.course.program import program_of
 from multipaxos.instruments.course.starter import LANGUAGES
+from multipaxos.system.platforms import IS_WINDOWS
 from multipaxos.trace import printable
 from multipaxos.trace.words.values import counted
 
@@ -135,9 +136,20 @@ def _start(name: str) -> None:
     click.echo(f"Then: multipaxos attack --milestone 1 -- {language.interpreter} {quoted(server)}")
 
 
+def _words_of(line: str) -> list[str]:
+    """Split a command *line*, and remove its quotes. Raises ValueError."""
+    words = shlex.shlex(line, posix=True)
+    words.whitespace_split = True
+    words.commenters = ""
+    if IS_WINDOWS:  # Backslashes and apostrophes are parts of its paths.
+        words.escape = ""
+        words.quotes = '"'
+    return [*words]
+
+
 def _grade(export: Path, options: dict[str, Any]) -> None:
     try:
-        command = shlex.split(options["command"] or "", posix=os.name == "posix")
+        command = _words_of(options["command"] or "")
     except ValueError as error:
         raise BadInputError(f"--command cannot be split into words: {error}.") from error
     scheme = Scheme(
