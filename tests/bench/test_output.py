@@ -158,5 +158,5 @@ def test_without_matplotlib_the_error_says_what_to_install(
     check_output(tmp_path)
     write_output(tmp_path, [measurement()], this_machine(tmp_path), {})
 
-    assert "pip install 'multipaxos[bench]'" in capsys.readouterr().err
+    assert "pip install matplotlib" in capsys.readouterr().err
     assert {path.suffix for path in tmp_path.iterdir()} == {".csv", ".json"}

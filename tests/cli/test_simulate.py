@@ -579,7 +579,7 @@ def test_missing_dask_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     result = simulate("--runs", "5", "--dask", "127.0.0.1:8786")
 
     assert result.exit_code == 2
-    assert "install multipaxos[campaign]" in result.output
+    assert "pip install distributed" in result.output
 
 
 @pytest.mark.slow

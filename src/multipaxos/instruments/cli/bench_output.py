@@ -86,9 +86,7 @@ def check_output(directory: Path) -> None:
         for name in (LOADS, OVER_TIME):
             (directory / name).open("ab").close()
     if find_spec("matplotlib") is None:
-        click.echo(
-            "There are no plots without matplotlib: pip install 'multipaxos[bench]'.", err=True
-        )
+        click.echo("There are no plots without matplotlib: pip install matplotlib.", err=True)
 
 
 def write_output(

@@ -1,7 +1,7 @@
 """
 Runs a campaign (many simulated runs) on a Dask cluster, to use more than one machine.
 
-Dask is an optional dependency, installed with ``multipaxos[campaign]``. Only this module imports
+Dask is an optional dependency, installed with the extra ``campaign``. Only this module imports
 it, and only when a campaign is to run on Dask.
 """
 
@@ -69,7 +69,7 @@ def _import_dask() -> Any:
         return importlib.import_module("distributed")
     except ImportError as error:
         raise ClusterError(
-            f"Dask is not installed here ({error}): install multipaxos[campaign]"
+            f"Dask is not installed here ({error}): pip install distributed"
         ) from error
 
 
