@@ -5,6 +5,8 @@ Every run of pytest loads it, in projects that do not use multipaxos too. So it 
 package, whose name such a project may use for a file of its own, and imports that on first use.
 """
 
+from __future__ import annotations  # pytest 6 does not export the classes that they name.
+
 from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING
 
@@ -63,7 +65,7 @@ class _Emptying:
 
 
 @pytest.fixture
-def multipaxos_store() -> Iterator["Value"]:
+def multipaxos_store() -> Iterator[Value]:
     """Give the test a client of an empty multipaxos server of its own."""
     import multipaxos  # noqa: PLC0415 - see above
 

@@ -9,10 +9,12 @@ import sys
 import tempfile
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
+from functools import partialmethod
 from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner, Result
 from hypothesis import HealthCheck, settings
 
 from multipaxos.machines.internal_errors import observers
@@ -150,6 +152,18 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="write the digests of the simulator's traces as they are now",
     )
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _separate_streams() -> Iterator[None]:
+    """For `make oldest`, let click 8.1 capture stderr apart from stdout, as later releases do."""
+    with pytest.MonkeyPatch.context() as patch:
+        if hasattr(CliRunner(), "mix_stderr"):
+            patch.setattr(
+                CliRunner, "__init__", partialmethod(CliRunner.__init__, mix_stderr=False)
+            )
+            patch.setattr(Result, "output", property(lambda result: result.stdout + result.stderr))
+        yield
 
 
 @pytest.fixture(autouse=True)

@@ -18,5 +18,7 @@ esac
 
 "$uv" venv --quiet --clear --seed --system-certs --python "$("$python" -c 'import sys; print(sys.executable)')" "$venv"
 "$uv" pip install --quiet --system-certs --python "$venv" --resolution "$resolution" --editable '.[test]'
+# Celery, which only the tests need, asks for a newer click than we do.
+"$uv" pip install --quiet --system-certs --python "$venv" --resolution "$resolution" --upgrade-package click --editable .
 "$uv" pip list --quiet --python "$venv"
 exec "$venv/bin/pytest" "$@"

@@ -1,8 +1,13 @@
 """The plugin is loaded by every run of pytest, also in projects that do not use it."""
 
+import runpy
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
 
 TESTS = """
 import sys
@@ -25,3 +30,15 @@ def test_a_file_of_our_name_fails_only_the_tests_that_need_the_package(tmp_path:
 
     assert "1 passed, 1 error" in done.stdout, done.stdout + done.stderr
     assert "multipaxos.py hides the package multipaxos: rename it" in done.stdout
+
+
+def test_the_plugin_loads_with_only_the_names_of_pytest_6(monkeypatch) -> None:
+    """That release does not export the classes in our annotations."""
+    old = SimpleNamespace(fixture=pytest.fixture, hookimpl=pytest.hookimpl)
+    path = find_spec("pytest_multipaxos").origin
+
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "pytest", old)
+        names = runpy.run_path(path)
+
+    assert "multipaxos_store" in names

@@ -9,7 +9,7 @@ from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 from traceback import extract_tb, format_exception_only, format_list
-from typing import Any, TypeVar
+from typing import Any, Generic, TypeVar
 
 import click
 from click.core import ParameterSource
@@ -33,7 +33,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 T = TypeVar("T")
 
 
-class Parsed(click.ParamType[T]):
+class Parsed(click.ParamType, Generic[T]):  # type: ignore[type-arg]  # generic only since click 8.4
     """A parameter type made of a function, which gets the typed text and the parameter's name."""
 
     def __init__(self, parse: Callable[[str, str], T]) -> None:
