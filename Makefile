@@ -39,9 +39,11 @@ WINDOWS := tests/live/test_windows.py
 QUICK := tests/composable_paxos tests/paper tests/strategies tests/test_composition.py
 # Each part of the check notes here what it skipped, and why.
 SKIPPED := build/skipped.txt
+# Keeps the output of parallel jobs apart. macOS has make 3.81, which lacks this option.
+SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync=target)
 # Makes the targets $(2), $(1) at a time. List the longest first, so that no core is idle for long at the end.
 together = mkdir -p $(dir $(SKIPPED)) && : >$(SKIPPED) && \
-	SKIPPED_TESTS=$(abspath $(SKIPPED)) $(MAKE) --no-print-directory --jobs=$(1) --output-sync=target $(2) && \
+	SKIPPED_TESTS=$(abspath $(SKIPPED)) $(MAKE) --no-print-directory --jobs=$(1) $(SYNC) $(2) && \
 	$(BIN)/python tools/tell-skipped.py $(SKIPPED)
 .PHONY: help demo bench quick quick-tests test test-slow slow live-0 check bytecode format format-check lint types layers tests coverage units units-1 units-2 others simulated teaching teaching-1 teaching-2 attacks live live-1 live-2 live-3 failover celery applications containers wheels portable windows browser proof one-value docs site screenshots lock newest oldest pythons clean runtime-venv docs-venv test-venv
 
@@ -72,13 +74,13 @@ wheels: runtime-venv  ## build multipaxos, multipaxos-client and composable-paxo
 	done
 
 quick: test-venv  ## run a one-minute sanity check
-	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target types quick-tests format-check lint layers
+	@$(MAKE) --no-print-directory --jobs=2 $(SYNC) types quick-tests format-check lint layers
 
 quick-tests: test-venv
 	$(BIN)/pytest --quiet $(QUICK)
 
 test: test-venv  ## install into .venv and run the quick checks; the first failures show within seconds
-	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target bytecode format-check lint layers
+	@$(MAKE) --no-print-directory --jobs=2 $(SYNC) bytecode format-check lint layers
 	+@$(call together,3,units-1 units-2 types live-0)
 
 test-slow: test-venv  ## run the rest: coverage, real servers, the lab, random runs, explorations, the proof and the course
