@@ -7,7 +7,11 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from multipaxos.cli import main
+from multipaxos.cli.recover import _next_steps
 from multipaxos.configuration.advice import with_options
+from multipaxos.configuration.config import load_config
+from multipaxos.joining.files import write_files
+from multipaxos.joining.settings import read_settings
 
 
 def advice_in(message: str) -> list[str]:
@@ -29,3 +33,14 @@ def test_the_next_step_of_a_first_key_leaves_out_running(tmp_path: Path) -> None
     first = CliRunner().invoke(main, ["keygen", "--running", str(tmp_path / "key")])
 
     assert "with --next in place of --running" in first.output
+
+
+def test_a_user_of_join_is_not_sent_to_keygen(tmp_path: Path) -> None:
+    """The next start would replace the key with the one that follows from the secret."""
+    write_files(read_settings("localhost", directory=tmp_path), None)
+
+    advice = _next_steps(load_config(tmp_path / "cluster.toml").cluster, "B")
+
+    assert "change the secret" in advice
+    assert "keygen" not in advice + (tmp_path / "cluster.key").read_text()
+    assert "keygen" in _next_steps("main", "B")

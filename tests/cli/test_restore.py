@@ -12,6 +12,7 @@ from tests.runtime.test_backup_file import SMALL, backup_of
 from multipaxos.cli import main, old_servers
 from multipaxos.client import AuthenticationError
 from multipaxos.configuration.address import Address
+from multipaxos.configuration.advice import JOINED
 from multipaxos.configuration.config import Config, built_in_config
 from multipaxos.configuration.user_editions import stamped
 from multipaxos.instruments.cli.processes import loopback_servers, write_config
@@ -178,3 +179,20 @@ def test_old_servers_have_stopped_only_if_they_say_so_and_are_too_few(
     found = old_servers.still_deciding(built_in_config(), [*running], "old")
 
     assert bool(found) == may_decide
+
+
+def test_a_user_of_join_is_advised_no_option_of_a_server(config: Path, tmp_path: Path) -> None:
+    """Nobody can give options to a server that join starts."""
+    write_config(config, Config(cluster=JOINED, servers=loopback_servers("ABC")))
+    backup = tmp_path / "monday"
+    backup.write_bytes(backup_of(SMALL))
+
+    given = restore(config, backup, "B").output
+    (tmp_path / "state/B.state").touch()
+    refused = restore(config, backup, "B").output
+    unlisted = CliRunner().invoke(main, ["members", "add", "D", "--config", str(config)]).output
+
+    assert "without MULTIPAXOS_STOPPED" in given
+    assert "with MULTIPAXOS_STATE_DIR" in refused
+    assert "deploy a list" in unlisted
+    assert "--state-dir" not in given + refused

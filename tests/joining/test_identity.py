@@ -10,6 +10,7 @@ from multipaxos.joining import identity
 from multipaxos.joining.entries import Entry, Lookup
 from multipaxos.joining.identity import NoVoter, check_startable, find_own
 from multipaxos.joining.settings import read_settings
+from multipaxos.joining.supervisor import Supervisor
 
 HERE, ELSEWHERE = Lookup(here=("10.0.0.1",)), Lookup(elsewhere=("10.0.0.2",))
 SECRET = "s" * 32
@@ -130,3 +131,43 @@ def test_a_server_that_has_stopped_for_good_stays_down(machine: Machine) -> None
 
     with pytest.raises(ConfigError, match=f"Its state differs. When .* 'rm {stopped}'"):
         check_startable(machine.directory, Entry("app"))
+
+
+UNEXPANDED = ['"/data"', "'/data'", '"data"/x', "$HOME/x", "x/${NAME}", "x/$(POD)", "%APPDATA%/x"]
+
+
+@pytest.mark.parametrize("directory", UNEXPANDED)
+def test_a_voter_refuses_a_directory_with_quotes_or_a_variable(machine, monkeypatch, directory):
+    """Its state would miss the volume. A client has no state."""
+    monkeypatch.chdir(machine.directory)
+    monkeypatch.setenv("MULTIPAXOS_STATE_DIR", directory)
+    machine.dns = {"app-0": HERE}
+
+    with pytest.raises(BadArgumentError, match="quotes or an unexpanded variable"):
+        join("localhost", secret=SECRET)
+    with pytest.raises(ConfigError, match="quotes or an unexpanded variable"):
+        Supervisor(read_settings("app-0", None, SECRET))._find_own()  # noqa: SLF001
+
+    assert Supervisor(read_settings("app-0", "client", SECRET))._find_own() is None  # noqa: SLF001
+    assert not [*machine.directory.iterdir()]
+
+
+def test_a_voter_that_has_data_in_such_a_directory_warns(machine, monkeypatch, caplog):
+    """It keeps its data, and its secret keeps its quotes."""
+    monkeypatch.chdir(machine.directory)
+    settings = read_settings("app-0", "app-0", f'"${SECRET}"', '"data"')
+    settings.directory.mkdir()
+    (settings.directory / "app-0.state").touch()
+
+    assert Supervisor(settings)._find_own(by_anybody=True) == Entry("app-0")  # noqa: SLF001
+    assert "quotes or an unexpanded variable" in caplog.text
+    assert settings.secrets == (f'"${SECRET}"',)
+
+
+@pytest.mark.parametrize("directory", ["data", "O'Brien/data", "users'/x", "c$/data", "a%20b%20c"])
+def test_ordinary_names_are_not_taken_for_quotes_or_variables(tmp_path, monkeypatch, directory):
+    """The name of the working directory does not matter."""
+    (tmp_path / "$work").mkdir()
+    monkeypatch.chdir(tmp_path / "$work")
+
+    assert not read_settings("app-0", "app-0", SECRET, directory).is_directory_unexpanded

@@ -20,7 +20,7 @@ from multipaxos.client import ClientError, Member, Value
 from multipaxos.client.member_list import NoMembersError
 from multipaxos.client.reconfiguration import NoQuorumError, QuorumAtRiskError
 from multipaxos.configuration.address import Address, ConfigError
-from multipaxos.configuration.advice import quoted
+from multipaxos.configuration.advice import JOINED, quoted
 from multipaxos.runtime.codec import is_uid
 from multipaxos.trace import printable
 
@@ -160,6 +160,11 @@ def _addresses(
         listed = targets.config.server(uid)
         peer, client = peer or listed.peer, client or listed.client
     if peer is None or client is None:
+        if targets.config.cluster == JOINED:
+            raise BadInputError(
+                f"{uid} is not on this replica's list, whose servers are "
+                f"{', '.join(targets.config.servers)}: deploy a list with the new voter first."
+            )
         raise BadInputError(
             f"Give the addresses of server {uid}: --peer HOST:PORT for other servers, and "
             "--client HOST:PORT for clients. Or name a --config that lists it."

@@ -28,6 +28,7 @@ from multipaxos.cli.targets import Targets, client_options
 from multipaxos.client import ClientError, OtherServerError, RefusedError
 from multipaxos.client.fixed_texts import with_phase_fields
 from multipaxos.configuration.address import ConfigError, address_or_none
+from multipaxos.configuration.advice import JOINED
 from multipaxos.runtime.node.majority import enough_answer
 from multipaxos.trace.unplain import parse_proposal
 
@@ -85,13 +86,22 @@ def recover(targets: Targets, accept_loss: bool, force: bool) -> None:
     write_down(targets, Successor(chain, statuses[best]["chain"], _link_at(targets, best)))
     said = f"{best} continues alone, as chain {chain}"
     other = next((uid for uid in targets.servers if uid != best), "SERVER")
-    advice = (
-        "If there is a cluster key, change it with keygen's --next, which needs --force while the "
-        "configuration lists lost servers. "
-        f"Start other servers without state, and add each, as in 'multipaxos members add {other}'."
-    )
+    advice = _next_steps(targets.config.cluster, other)
     line = completed(f"done: {said}. {missing}. {advice}")
     tell(targets, line, done=said, uid=best, chain=chain, missing_from=missing_from)
+
+
+def _next_steps(cluster: str, other: str) -> str:
+    """Say how to lock out the lost servers of *cluster*, and how to add one such as *other*."""
+    adding = (
+        f"Start other servers without state, and add each, as in 'multipaxos members add {other}'."
+    )
+    if cluster == JOINED:
+        return f"{adding} Then change the secret, which the lost replicas know."
+    return (
+        "If there is a cluster key, change it with keygen's --next, which needs --force while the "
+        f"configuration lists lost servers. {adding}"
+    )
 
 
 def survivor_of(found: Mapping[str, Mapping[str, Any]]) -> str:

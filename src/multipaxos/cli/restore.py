@@ -26,6 +26,7 @@ from multipaxos.cli.statuses import answered, ask_all
 from multipaxos.cli.targets import Targets
 from multipaxos.cli.whole_file import whole_file
 from multipaxos.client import AuthenticationError
+from multipaxos.configuration.advice import JOINED, directory_setting
 from multipaxos.configuration.config import Config
 from multipaxos.configuration.former_servers import UNKNOWN, read_former_servers
 from multipaxos.configuration.user_editions import edition_of
@@ -121,11 +122,20 @@ def restore(
     if not quiet:
         click.echo(f"done: {uid} has {in_words(reader.header)}")
         click.echo(AS_COPY if is_copy else AS_SUCCESSOR.format(chain=reader.header.chain))
-        click.echo(
-            f"Now start all servers of cluster {config.cluster} ({', '.join(config.servers)}) with "
-            f"the backup's state machine, {reader.header.machine}: {uid} with --state-dir "
-            f"{directory}, the others without state."
+        click.echo(_how_to_start(config, uid, directory, reader.header))
+
+
+def _how_to_start(config: Config, uid: str, directory: Path, header: Header) -> str:
+    servers = ", ".join(config.servers)
+    if config.cluster == JOINED:
+        return (
+            f"Now start all voters ({servers}) without MULTIPAXOS_STOPPED: {uid} with the "
+            f"directory {directory}, the others without state."
         )
+    return (
+        f"Now start all servers of cluster {config.cluster} ({servers}) with the backup's state "
+        f"machine, {header.machine}: {uid} with --state-dir {directory}, the others without state."
+    )
 
 
 def _check_runs(header: Header, state: str | None) -> None:
@@ -187,9 +197,9 @@ def _refuse_if_there_is_data(config: Config, directory: Path, uid: str) -> None:
         if os.path.lexists(state):
             raise BadInputError(
                 f"Server {uid} already has a state, in {state}. A backup only begins a new "
-                "cluster: use another directory, with --state-dir, or move the state of all its "
-                f"servers away. If only {uid} has lost data, it needs no backup: start it without "
-                "state, and it learns from the others."
+                f"cluster: use another directory, with {directory_setting(config.cluster)}, or "
+                f"move the state of all its servers away. If only {uid} has lost data, it needs no "
+                "backup: start it without state, and it learns from the others."
             )
     for other in config.servers:
         given = beginning_path(directory, other)

@@ -6,6 +6,8 @@ import sys
 from collections.abc import Mapping, Sequence
 
 REMOVE = "del" if sys.platform == "win32" else "rm"
+JOINED = "joined"
+"""The name of every cluster of ``join``. Its users have no server options, and edit no files."""
 
 _COMMAND = re.compile(
     r"(?<=')multipaxos (?:backup|execute|get|members|recover|rules|set|status|upgrade)\b[^']*(?=')"
@@ -25,6 +27,11 @@ def with_options(message: str, options: Mapping[str, object]) -> str:
     # This message is the result of a link, so all releases must give it in the same words.
     message = message.replace("rules set quota_mib'", "rules set quota_mib MIB'")
     return _COMMAND.sub(lambda command: command[0] + typed, message)
+
+
+def directory_setting(cluster: str) -> str:
+    """Return the name of the setting for the state directory of a server of *cluster*."""
+    return "MULTIPAXOS_STATE_DIR" if cluster == JOINED else "--state-dir"
 
 
 def after_lost_votes(lost: Sequence[str]) -> str:

@@ -24,6 +24,7 @@ KEY_BYTES = 32
 NAME_BYTES = 4
 KEY_FILE_BYTES_MAX = 65_536
 UNSEALED = "unsealed"
+_ADVICE = "Each server needs a copy. 'multipaxos keygen --help' says how to change the key."
 RETIRED_MAX = 8
 """How many earlier keys a file remembers."""
 
@@ -98,11 +99,13 @@ def _text_in(path: Path, key: str) -> str:
         raise ConfigError(f"{key}: {path} is damaged or cut off") from error
 
 
-def written(keys: Sequence[ClusterKey | None], retired: Sequence[bytes] = ()) -> str:
+def written(
+    keys: Sequence[ClusterKey | None], retired: Sequence[bytes] = (), *, advice: str = _ADVICE
+) -> str:
     """Return the text of a file with *keys*, and the bulletins' secrets of the *retired* ones."""
     lines = [
         "# Whoever has a key of this file can speak as any server of the cluster.",
-        "# Each server needs a copy. 'multipaxos keygen --help' says how to change the key.",
+        f"# {advice}",
     ]
     lines += [f"# retired {secret.hex()}" for secret in retired[-RETIRED_MAX:]]
     for each in keys:

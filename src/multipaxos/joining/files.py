@@ -47,7 +47,9 @@ def write_files(settings: Settings, own: Entry | None) -> None:
     # Servers prefer the last key of the file.
     keys = [_cluster_key(secret) for secret in reversed(settings.secrets)]
     files = {
-        "cluster.key": cluster_key.written(keys).encode(),
+        "cluster.key": cluster_key.written(
+            keys, advice="join derives it from the secret."
+        ).encode(),
         "ca.pem": trusted(settings),
         CERTIFICATE: certificate(settings, own),
         CONFIG: text.encode(),

@@ -44,6 +44,27 @@ def check_owner(directory: Path, entry: Entry) -> None:
         )
 
 
+def check_expanded(settings: Settings) -> str | None:
+    """
+    Raise ConfigError if a voter's directory was given with quotes or an unexpanded variable.
+
+    If a server has already run there, return a warning instead.
+    """
+    if not settings.is_directory_unexpanded:
+        return None
+    directory = settings.directory
+    fault = (
+        f"the directory {directory} has quotes or an unexpanded variable in its name, so it is "
+        "probably not on the volume that you mean"
+    )
+    remedy = f"write the plain path in {VARIABLES['directory']}, or in the argument directory"
+    if owner_of(directory) is None and not any(directory.glob("*.state")):
+        raise ConfigError(f"{fault}: {remedy}")
+    return (
+        f"{fault}. It holds this voter's data: move that while the voter is stopped, and {remedy}"
+    )
+
+
 def find_own(settings: Settings) -> Entry | NoVoter:
     """Return the entry whose server this replica runs. May wait for DNS; raises ConfigError."""
     entries, me, owner = settings.entries, settings.me, owner_of(settings.directory)

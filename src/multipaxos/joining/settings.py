@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Self, TypeAlias, TypeVar
 
 from multipaxos.configuration.address import Address, ConfigError, parse_address
+from multipaxos.configuration.advice import JOINED
 from multipaxos.configuration.config import SERVERS_MAX, Config
 from multipaxos.configuration.in_code import mistakes_in
 from multipaxos.joining.directory import FINGERPRINT_BYTES
@@ -32,7 +33,7 @@ T = TypeVar("T")
 Texts: TypeAlias = str | Sequence[str]
 """Several texts, or one text with commas."""
 
-CLUSTER = "joined"
+CLUSTER = JOINED
 """The name of every joined cluster. Their secrets keep the clusters apart."""
 PRIVATE_DIRECTORY = ".multipaxos"
 SECRET_LENGTH_MIN = 32
@@ -49,6 +50,9 @@ STOPPED_VARIABLE = "MULTIPAXOS_STOPPED"
 ISOLATED_VARIABLE = "MULTIPAXOS_ISOLATED"
 """Holds the port and the directory of a test run's private cluster, with a space between them."""
 
+_UNEXPANDED = re.compile(r"""^['"]|['"]$|"|\$[{(A-Za-z_]|%[A-Za-z_]\w{2,}%""")
+"""Matches quotes, and the variables of shells, Kubernetes and Windows."""
+
 isolated = os.environ.get(ISOLATED_VARIABLE, "")
 """That variable. This copy outlasts a test that clears the environment."""
 
@@ -64,6 +68,8 @@ class Settings:
     secrets: tuple[str, ...] = field(repr=False)
     """The first secret is used, and all are accepted."""
     directory: Path
+    is_directory_unexpanded: bool = False
+    """Whether the directory was given with quotes or a variable, which env files may pass on."""
     metrics: Address | None = None
     """Where the server serves its metrics and health pages."""
     tuning: Mapping[str, float | str] = field(default_factory=dict)
@@ -141,11 +147,13 @@ def read_settings(
     path = _given("directory", directory, _read_directory)
     if keys is None or path is None:
         keys, path = _for_loopback(entries, own, keys, path)
+    written = str(directory or os.environ.get(VARIABLES["directory"], "")).strip()
     return Settings(
         entries=entries,
         me=own,
         secrets=keys,
         directory=path,
+        is_directory_unexpanded=bool(_UNEXPANDED.search(written)),
         metrics=address,
         tuning=tuning or {},
         is_stopped=_is_stopped(),

@@ -21,6 +21,7 @@ from multipaxos.joining.eviction import Caches
 from multipaxos.joining.files import write_files
 from multipaxos.joining.identity import (
     NoVoter,
+    check_expanded,
     check_owner,
     check_startable,
     check_writable,
@@ -88,6 +89,8 @@ class Supervisor:
     def use(self, settings: Settings, pool: Pool) -> None:
         """Take part with *settings* until *pool* is closed. Raises ConfigError or OSError."""
         try:
+            if settings.me in settings.entries or settings.is_private:
+                check_expanded(settings)
             if settings.me is not None and settings.me in settings.entries:
                 check_owner(self._directory, settings.me)
             self._locks.open()
@@ -262,6 +265,8 @@ class Supervisor:
             self._trouble = f"this replica is only a client, because {own.reason}"
             self._say(logging.WARNING, self._trouble, by_anybody=by_anybody)
             return None
+        if warning := check_expanded(settings):
+            self._say(logging.WARNING, warning, by_anybody=by_anybody)
         self._say(logging.INFO, f"this replica is {own}; the list is {listed(settings.entries)}")
         return own
 

@@ -27,6 +27,7 @@ from multipaxos.chain.events import EventKind
 from multipaxos.chain.links import DurableState
 from multipaxos.chain.messages import RELEASE, Envelope, IAmAt, WhereAreYou
 from multipaxos.chain.replicated_value import BaseReplicatedValue
+from multipaxos.configuration.advice import JOINED
 
 RUNS_KEPT = 16
 """
@@ -180,9 +181,10 @@ class OldCopyAlarm:
             cause, advice = "it was started with --restored", "Leave that out at the next start"
         else:
             cause = f"{witness} has heard of a later save"
+            option = "" if replica.membership.cluster == JOINED else "with --restored, or "
             advice = (
-                "This is not always noticed: start such a server with --restored, or without "
-                "state. To copy the data of the cluster, use 'multipaxos backup'"
+                f"This is not always noticed: start such a server {option}without state. To copy "
+                "the data of the cluster, use 'multipaxos backup'"
             )
         text = f"its state is an older copy, of link {self._link}: {cause}"
         replica.note(EventKind.FORGOT, text, witness=witness, voted=self._link)

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 
 from multipaxos.configuration.address import Address, address_or_none
+from multipaxos.configuration.advice import JOINED
 from multipaxos.configuration.config import Config
 from multipaxos.machines.charter import Charter
 from multipaxos.runtime.options import ServerOptions
@@ -26,15 +27,18 @@ def why_unreachable(config: Config, uid: str) -> str | None:
     _, (numeric, _) = look_up_own(own)
     if not _is_loopback(numeric):
         return None
+    setting = f"servers.{uid}.peer in the configuration"
+    if config.cluster == JOINED:
+        setting = "its entry in the list of replicas"
     if numeric == own.host:
         return (
             f"only this machine can reach {numeric}: if other servers run elsewhere, set "
-            f"servers.{uid}.peer in the configuration to an address that they can reach"
+            f"{setting} to an address that they can reach"
         )
     return (
         f"{own.host} is {numeric} here, which only this machine can reach: if other servers run "
-        f"elsewhere, change the address of {own.host} in /etc/hosts, or set servers.{uid}.peer in "
-        "the configuration to an address that they can reach"
+        f"elsewhere, change the address of {own.host} in /etc/hosts, or set {setting} to an "
+        "address that they can reach"
     )
 
 

@@ -22,6 +22,7 @@ import msgspec
 from composable_paxos import AcceptorState, ProposalID
 from multipaxos.chain.effects import Save
 from multipaxos.chain.links import DecidedLink, DurableState, Link, Snapshot, Updates
+from multipaxos.configuration.advice import JOINED, directory_setting
 from multipaxos.machines.charter import MULTIPAXOS, quota_mib_of, version_of_machine
 from multipaxos.machines.state_machine import StateMachine
 from multipaxos.runtime.codec import MalformedDatagramError, decode
@@ -468,7 +469,9 @@ class FileStorage(ABC):
         if self._is_in_place():
             lost, advice = place.lock_path, "The state is intact: restart the server"
         elif not (place.lock.is_at(place.lock_name) or place.lock.is_deleted()):
-            lost, advice = self.directory, "Put it back, or name its new place with --state-dir"
+            lost = self.directory
+            setting = directory_setting(self.identity.cluster)
+            advice = f"Put it back, or name its new place with {setting}"
         else:
             lost, advice = self.named_path, self._rescue(state)
         return StorageError(
@@ -510,10 +513,12 @@ class FileStorage(ABC):
         self._refuse_foreign(contents.identity)
         if is_old:
             uid = self.uid
+            advice = _move_away(uid)
+            if self.identity.cluster != JOINED:
+                advice += ". With --restored it does the same, but begins with this copy"
             raise StorageError(
                 f"{self.path} is an old copy: it was saved {contents.saves} times, but the latest "
-                f"state of {uid} {noted} times ({self.why_old}). {self._bring_back()}. "
-                f"{_move_away(uid)}. With --restored it does the same, but begins with this copy"
+                f"state of {uid} {noted} times ({self.why_old}). {self._bring_back()}. {advice}"
             )
         if place.noted and not noted and not self.is_restored:
             self.tell(
@@ -556,6 +561,16 @@ class FileStorage(ABC):
 
     def _refuse_foreign(self, found: Identity) -> None:
         ours = self.identity
+        is_ours = (found.cluster, found.uid, found.machine) == (
+            ours.cluster,
+            ours.uid,
+            ours.machine,
+        )
+        if ours.cluster == JOINED and not is_ours:
+            raise StorageOptionError(
+                f"{self.path} is the state of server {found.uid} of cluster {found.cluster}, with "
+                f"the machine {found.machine}: give this replica a directory of its own"
+            )
         if (found.cluster, found.uid) != (ours.cluster, ours.uid):
             raise StorageOptionError(
                 f"{self.path} is the state of server {found.uid} of cluster {found.cluster}, not "

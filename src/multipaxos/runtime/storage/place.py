@@ -40,7 +40,8 @@ class Place:
             raise StorageOptionError(
                 f"cannot keep state in {directory}: {error.strerror}. If {uid} has run there "
                 "before, fix the cause: in another directory it would start without its state. "
-                "Only a new server may use another directory, with --state-dir"
+                "Only a new server may use another directory, with --state-dir, or for join with "
+                "MULTIPAXOS_STATE_DIR"
             ) from error
         found = self.lock.read(0, LOCK_BYTES_MAX)
         self.is_running = found.startswith(b"\t")
