@@ -29,7 +29,7 @@ def simulate(*arguments: str | Path) -> Result:
 
 def repeat(result: Result) -> list[str]:
     """Return the arguments of the command that *result* ends with."""
-    command = shlex.split(result.output.splitlines()[-1])
+    command = shlex.split(result.stdout.splitlines()[-1])
     assert command[:2] == ["multipaxos", "simulate"]
     return command[2:]
 

@@ -3,6 +3,8 @@
 from dataclasses import replace
 
 import pytest
+import tomlkit
+from packaging.version import Version
 
 from multipaxos.cli.toml_edits import edited, with_user
 from multipaxos.configuration.users import User, parse_users
@@ -25,6 +27,8 @@ LAYOUTS = {
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_users_are_edited_in_any_layout(layout: str, ending: str) -> None:
     """Each user can be added, changed and removed. The others stay, and so do comments."""
+    if layout == "dotted in inline" and Version(tomlkit.__version__) < Version("0.15.3"):
+        pytest.skip("with this tomlkit, the command asks for headings instead")
     text = LAYOUTS[layout].rstrip() + ending
     before = parse_users(text)
     for name in ("a", "b", "c@example.org"):

@@ -84,7 +84,7 @@ def _with(text: str, keys: Sequence[str], value: object) -> str:
 def _change_items(array: Array, items: list[Any]) -> None:
     """Give *array* these *items*. A new array would lack the comments between them."""
     for place, item in enumerate(items):
-        if item in array[place:]:
+        if item in [*array][place:]:  # An older tomlkit cannot slice an array.
             while array[place] != item:
                 del array[place]
         else:

@@ -46,7 +46,7 @@ class CampaignFolder:
             raise BadInputError(f"{folder} cannot be used: {error.strerror}.") from error
         except msgspec.ValidationError as error:
             raise BadInputError(f"{path} is not from a campaign: name another folder.") from error
-        except (KeyError, TypeError, ValueError) as error:
+        except (KeyError, TypeError, ValueError, msgspec.DecodeError) as error:
             raise BadInputError(f"{path} is damaged: name another folder.") from error
         if (version := self.progress.version) != installed_version():
             raise BadInputError(

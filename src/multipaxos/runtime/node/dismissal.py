@@ -91,7 +91,7 @@ class Dismissal:
             return msgspec.json.decode(REAL_FILES.read(self._path), type=_News)
         except FileNotFoundError:
             return None
-        except (OSError, ValueError) as error:
+        except (OSError, ValueError, msgspec.DecodeError) as error:
             raise StorageError(
                 f"cannot read {self._path}: {error}. It says that this server was removed, or that "
                 "its chain was given up. Start the server without state"

@@ -110,7 +110,7 @@ def checked(message: bytes, keys: Keys) -> Bulletin | None:
         return None
     try:
         return msgspec.json.decode(text, type=Bulletin)
-    except (ValueError, RecursionError):
+    except (ValueError, RecursionError, msgspec.DecodeError):
         return None
 
 
