@@ -311,6 +311,7 @@ def test_the_exit_code_tells_of_a_closed_output_if_nothing_else_can() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("command", ["status", "status --json", "--help"])
+@pytest.mark.skipif(sys.platform != "linux", reason="/dev/full needs Linux")
 def test_a_full_output_device_is_reported(config_path: Path, command: str) -> None:
     """A full disk behind the output: a sentence and exit code 1, no traceback."""
     options = "" if command == "--help" else f"--config {config_path}"
@@ -322,6 +323,7 @@ def test_a_full_output_device_is_reported(config_path: Path, command: str) -> No
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(sys.platform != "linux", reason="/dev/full needs Linux")
 def test_a_chosen_value_is_reported_even_if_printing_fails(
     tmp_path: Path,
 ) -> None:

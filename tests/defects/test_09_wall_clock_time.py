@@ -2,6 +2,7 @@
 
 import time
 
+import pytest
 from tests.defects.support import MASTER, WatchedCluster
 from twisted.internet.base import ReactorBase
 from twisted.internet.task import Clock
@@ -59,9 +60,10 @@ def test_a_real_reactor_counts_boot_time() -> None:
     assert fired == [510.0]
 
 
+@pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="this clock needs Linux")
 def test_boot_time_is_no_wall_clock() -> None:
     """A server's seconds are the operating system's since it booted, not those since 1970."""
-    clock_id = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    clock_id = time.CLOCK_BOOTTIME
 
     earliest, shown, latest = (
         time.clock_gettime(clock_id),

@@ -1,6 +1,7 @@
 """What the program knows of itself stands in the documents as it says it."""
 
 import re
+import sys
 
 import click
 import pytest
@@ -17,6 +18,8 @@ def test_a_generated_part_is_what_the_program_says(
     part: Part, request: pytest.FixtureRequest
 ) -> None:
     """After a wanted change of the program, ``pytest tests/docs --rewrite-docs`` renews it."""
+    if part.name == "metrics" and sys.platform != "linux":
+        pytest.skip("the metrics of a process need Linux")
     text = GENERATED[part.name]()
 
     if part.text != text and request.config.getoption("--rewrite-docs", default=False):

@@ -42,7 +42,7 @@ PYTHON_WITH_LIBRARIES = (sys.executable, "-X", "libraries")
 LIBRARIES = (
     *("argparse", "asyncio", "click", "encodings.ascii", "encodings.idna", "hiredis", "immutables"),
     *("msgspec", "platformdirs", "rich.console", "rich.table", "sqlite3", "tomllib"),
-    *(f"twisted.internet.{name}" for name in ("default", "endpoints", "epollreactor", "threads")),
+    *(f"twisted.internet.{name}" for name in ("default", "endpoints", "threads")),
 )
 """The reactor is not among them: each process needs its own."""
 PACKAGES = ("multipaxos.cli", "multipaxos.client", "multipaxos.runtime")

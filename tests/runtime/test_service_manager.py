@@ -1,6 +1,7 @@
 """What systemd, or whoever else starts a server as a service, is told of it."""
 
 import socket
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,6 +15,8 @@ from multipaxos.runtime.operations.service_manager import (
     EXTENSION,
     ServiceManager,
 )
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="systemd needs Linux")
 
 PID = 7
 

@@ -48,6 +48,9 @@ from multipaxos.runtime.storage.file_system import RealFileSystem
 
 pytestmark = CAN_FORK
 
+NEEDS_FDATASYNC = pytest.mark.skipif(
+    not hasattr(os, "fdatasync"), reason="needs the calls with which Linux syncs"
+)
 KINDS: list[type[FileStorage]] = [LogStorage, SqliteStorage, JsonStorage]
 MASTER = NewMaster(uid="A", lease_seconds=2.0, bid="77aa")
 HELLO = Updates(updates=(Update(request_id=RequestID("c1", 7), command=("SET", "hello"), since=3),))
@@ -660,6 +663,15 @@ def test_a_state_in_another_storage_format_is_refused(disk: Disk) -> None:
     assert disk.reload() == STATE
 
 
+def test_a_user_of_join_is_advised_no_option_for_a_foreign_state(disk: Disk) -> None:
+    """Nobody can give options to a server that join starts."""
+    disk.fill()
+    disk.close()
+
+    with pytest.raises(StorageError, match=r"give this replica a directory of its own$"):
+        disk.open(cluster="joined").load()
+
+
 def test_an_old_copy_is_refused(disk: Disk) -> None:
     """Restoring a copy would make the server forget its newest promises."""
     disk.fill()
@@ -741,6 +753,7 @@ def test_the_strongest_sync_of_the_system_is_used(
 
 
 @pytest.mark.parametrize("failing", ["fsync", "replace"])
+@NEEDS_FDATASYNC
 def test_a_failure_at_any_step_of_the_first_save_leaves_no_state(
     disk: Disk, monkeypatch: pytest.MonkeyPatch, failing: str
 ) -> None:
@@ -816,6 +829,7 @@ class Witness:
             disk.close()
 
 
+@NEEDS_FDATASYNC
 def test_a_kill_at_any_step_leaves_the_old_state_or_the_new_one(
     disk: Disk, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -852,6 +866,7 @@ def test_a_kill_at_any_step_leaves_the_old_state_or_the_new_one(
     assert len(found) > 20
 
 
+@NEEDS_FDATASYNC
 def test_a_loaded_state_is_synced_before_it_is_used(
     disk: Disk, monkeypatch: pytest.MonkeyPatch
 ) -> None:

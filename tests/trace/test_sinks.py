@@ -2,6 +2,7 @@
 
 import io
 import json
+import sys
 from pathlib import Path
 
 import pytest
@@ -265,6 +266,7 @@ def test_field_may_not_hide_the_time() -> None:
         format_line(event)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="/dev/full needs Linux")
 def test_full_disk_ends_the_trace_and_not_the_server(capsys: pytest.CaptureFixture[str]) -> None:
     """What cannot be traced is told once; the server goes on."""
     sink = FileSink(Path("/dev/full"))
