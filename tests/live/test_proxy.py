@@ -95,6 +95,7 @@ def test_it_says_why_it_does_not_trust_a_server(cluster: LiveCluster, tmp_path: 
             pass
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells what is still in transit")
 def test_a_slow_reader_gets_its_whole_reply_from_a_stopping_proxy(cluster: LiveCluster) -> None:
     """If its next command met a closed socket, the system would discard the rest of the reply."""
     listen, metrics = (one.client for one in loopback_servers("PQ").values())

@@ -450,6 +450,7 @@ def test_a_protocol_error_closes_its_connection_only(register: LiveCluster) -> N
         assert other.execute_command("GET") != "lost"
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="MSG_MORE needs Linux")
 def test_a_half_closed_connection_gets_all_its_replies(dictionary: LiveCluster) -> None:
     """Like ``nc -N`` at the end of a pipe: all is done, all is answered, and then it is over."""
     with connect(dictionary, "B") as piped:
@@ -519,7 +520,7 @@ def test_a_huge_announced_length_does_not_block_others(register: LiveCluster, da
 
         assert client.ping()
         used = Path(f"/proc/{register.processes['A'].pid}/statm")
-        if used.exists():
+        if sys.platform == "linux":
             assert int(used.read_text(encoding="ascii").split()[1]) * 4096 < 500e6
 
 
