@@ -244,7 +244,8 @@ def test_both_stores(multipaxos_store):
 def test_grade_starts_a_quoted_path_whose_python_writes_utf_8(windows):
     """The path of this Python has spaces."""
     (windows.folder / "class/ann").mkdir(parents=True)
-    (windows.folder / "class/ann/server.py").write_text("raise SystemExit('größe')", "utf-8")
+    server = "import sys; sys.exit(8 if sys.stderr.encoding == 'utf-8' else 1)"
+    (windows.folder / "class/ann/server.py").write_text(server)
     program = """
 import sys
 from multipaxos.cli import main
@@ -252,4 +253,4 @@ command = f'"{sys.executable}" server.py'
 main(["course", "grade", "class/ann", "--one", "--timeout", "60", "--command", command])
 """
 
-    windows.start("-c", program).wait_for("größe")
+    windows.start("-c", program).wait_for("exited with code 8")
