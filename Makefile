@@ -169,7 +169,8 @@ live-3: test-venv
 	$(BIN)/pytest $(LIVE_3)
 
 windows: test-venv  ## run the example, the demo and join with Python for Windows, if there is Wine
-	$(BIN)/pytest $(WINDOWS)
+	@# The demo takes minutes under Wine, and may need several attempts.
+	$(BIN)/pytest -o time_limit=1200 -o faulthandler_timeout=1500 $(WINDOWS)
 
 browser: test-venv  ## test the lab in a real browser, if there is one
 	$(BIN)/pytest tests/browser

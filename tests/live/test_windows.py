@@ -85,6 +85,7 @@ class Program:
     def exit_code(self):
         """Wait until it has ended, and return its exit code."""
         self._reader.join(PATIENCE_SECONDS)
+        assert not self._reader.is_alive(), self.printed
         return self.process.wait(PATIENCE_SECONDS)
 
     def finish(self):
