@@ -7,7 +7,9 @@ from pathlib import Path
 from click.testing import CliRunner
 
 from multipaxos.cli import main
+from multipaxos.cli.alarms import why_not_founded
 from multipaxos.cli.recover import _next_steps
+from multipaxos.client import NotReachableError
 from multipaxos.configuration.advice import with_options
 from multipaxos.configuration.config import load_config
 from multipaxos.joining.files import write_files
@@ -44,3 +46,11 @@ def test_a_user_of_join_is_not_sent_to_keygen(tmp_path: Path) -> None:
     assert "change the secret" in advice
     assert "keygen" not in advice + (tmp_path / "cluster.key").read_text()
     assert "keygen" in _next_steps("main", "B")
+
+
+def test_a_user_of_join_is_not_sent_to_setup() -> None:
+    """Its list of replicas takes the place of a set-up."""
+    gone = NotReachableError("no answer")
+
+    assert "setup" in why_not_founded({"A": {"cluster": "main"}, "B": gone})
+    assert "list of replicas" in why_not_founded({"A": {"cluster": "joined"}, "B": gone})

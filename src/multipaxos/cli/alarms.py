@@ -11,7 +11,7 @@ from rich.text import Text
 from multipaxos.cli.entry import sentence
 from multipaxos.cli.statuses import Found, answered, has_vote, voters_of
 from multipaxos.client import ClientError, NotReachableError, OtherServerError
-from multipaxos.configuration.advice import after_lost_votes
+from multipaxos.configuration.advice import JOINED, after_lost_votes
 from multipaxos.trace import printable
 from multipaxos.trace.colours import ERROR_STYLE, WAITS_STYLE
 
@@ -188,10 +188,16 @@ def why_not_founded(found: Found) -> str:
     if not (statuses and absent) or any(status.get("chain") for status in statuses.values()):
         return ""
     removals = " ".join(f"--remove {printable(uid)}" for uid in absent)
+    if any(status.get("cluster") == JOINED for status in statuses.values()):
+        remedy = "take any voter that is gone off the list of replicas"
+    else:
+        remedy = (
+            "take any server that is gone out of the configuration: in a set-up, run "
+            f"'multipaxos setup DIR {removals}', and install"
+        )
     return (
         f"A new cluster needs all listed servers, so start {names(absent)}. If you are restoring a "
-        "backup, take any server that is gone out of the configuration: in a set-up, run "
-        f"'multipaxos setup DIR {removals}', and install."
+        f"backup, {remedy}."
     )
 
 
