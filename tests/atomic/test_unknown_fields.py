@@ -715,10 +715,41 @@ def test_a_copied_list_is_compared_with_the_last_write(store, orders):
     order.lines.reverse()
     orders["17"] = order
 
-    order.lines[:] = deepcopy(order.lines)
+    order.lines = deepcopy(order.lines)
     orders["17"] = order
 
     assert stored(store) == ORDER | {"lines": [DESK, LAMP]}
+
+
+def test_an_equal_element_in_the_same_list_is_no_copy(store):
+    """The fields have moved away with their owner."""
+    store.set_many({"todo": json.dumps([LAMP]), "done": "[]"})
+    lists = ReplicatedDict(store, "", type=list[Line])
+
+    @store.atomic
+    def repeat():
+        lists["done"].append(lists["todo"].pop())
+        lists["todo"].append(Line("lamp"))
+
+    repeat()
+
+    assert json.loads(store.get("done")) == [LAMP]
+    assert "colour" not in store.get("todo")
+
+
+def test_a_copy_is_recognized_although_its_sets_have_another_order(store):
+    """7 and 15 collide in a small set, so each copy swaps them."""
+
+    @dataclass
+    class Tagged:
+        tags: set[int]
+
+    store.set("key", '[{"tags": [7, 15], "colour": "red"}]')
+    lists = ReplicatedDict(store, "", type=list[Tagged])
+
+    lists["key"] = deepcopy(lists["key"])
+
+    assert "colour" in store.get("key")
 
 
 def test_a_constant_list_spreads_no_fields(store, orders):

@@ -15,6 +15,7 @@ Path: TypeAlias = tuple[Step, ...]
 """The names and indexes that lead to a part of a JSON value."""
 
 NESTED = (dict, list)
+_encode_sorted = msgspec.json.Encoder(order="sorted").encode
 
 
 @dataclass(slots=True)
@@ -84,9 +85,21 @@ def is_list(value: object, tree: object) -> bool:
     return isinstance(tree, list) and not (field_names(type(value)) or hasattr(value, "_fields"))
 
 
-def elements_in(tree: list[Any]) -> tuple[bytes, ...]:
-    """Return the JSON of each element of *tree*, in a form that ignores the order of keys."""
-    return tuple(msgspec.json.encode(element, order="sorted") for element in tree)
+def elements_in(value: object, tree: list[Any]) -> tuple[bytes, ...]:
+    """Return the JSON of each element of *value*, ignoring the order of its keys and sets."""
+    return tuple(map(_encode_sorted, _with_sorted_sets(value, tree)))
+
+
+def _with_sorted_sets(value: object, tree: Any) -> Any:
+    """Return a copy of *tree*, the JSON of *value*, in which the sets of scalars are sorted."""
+    parts = parts_in(value, tree)
+    # Records keep their places, because they would inherit by position.
+    if isinstance(value, set | frozenset) and isinstance(tree, list) and not parts:
+        return sorted(tree, key=_encode_sorted)
+    tree = tree.copy()
+    for step, part in parts.items():
+        tree[step] = _with_sorted_sets(part, tree[step])
+    return tree
 
 
 def parts_in(value: Any, tree: Any) -> dict[Step, Any]:

@@ -165,7 +165,9 @@ class _Pairing:
                 part = self.visit(parts[step], known[step], stored[source], (*path, source))
                 if part.has_fields:
                     origin.parts[step] = part
-        origin.elements = elements_in(known) if origin.parts and is_list(value, known) else ()
+        origin.elements = (
+            elements_in(value, known) if origin.parts and is_list(value, known) else ()
+        )
         if origin.parts and sources and not (matched or _has_fixed_places(value)):
             if len(steps) == len(sources) and not isinstance(value, set | frozenset):
                 self.guesses.append(_Guess(known, stored, steps[0], sources[0], self.found[first:]))

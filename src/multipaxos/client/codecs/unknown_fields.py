@@ -4,9 +4,9 @@ Puts unknown fields back into the JSON that is written.
 1. An object that was read keeps its own unknown fields, wherever it is written.
 2. A new object inherits from the object of its class whose place it takes, unless that object
    has moved elsewhere in the value.
-3. If a list has only new elements, and begins exactly like the list that it replaces, they inherit
-   by position. In any other list or set, nothing inherits. If an element with unknown fields is
-   gone, and a new element may be its copy, the write is refused.
+3. If a new list has only new elements, and begins exactly like the list that it replaces, they
+   inherit by position. In any other list or set, nothing inherits. If an element with unknown
+   fields is gone, and a new element may be its copy, the write is refused.
 4. A field that would change the decoded value is left out.
 """
 
@@ -157,9 +157,12 @@ class Writer:
 
     def _is_copy(self, value: object, tree: Any, old: Origin) -> bool:
         """Tell whether the list *value* has only new elements, and begins exactly like *old*."""
+        own = self._ledger.origin(value)
+        if isinstance(value, list) and own is not None and not own.is_inherited:
+            return False  # It was changed in place, so it replaces no list.
         if not old.elements or any(map(self._ledger.origin, parts_in(value, tree).values())):
             return False
-        return elements_in(tree[: len(old.elements)]) == old.elements
+        return elements_in(value, tree)[: len(old.elements)] == old.elements
 
     def _settle(self, value: object, tree: Any, old: Origin) -> Origin:
         """Enter the new object *value* in the ledger, as the heir of *old*."""
@@ -202,7 +205,7 @@ class Writer:
                 after.parts[step] = written
             if has_elements and not own:
                 new.append((part, replace(written)))
-        after.elements = elements_in(tree) if has_elements and after.parts else ()
+        after.elements = elements_in(value, tree) if has_elements and after.parts else ()
         if new:
             self.at_risk.append(origin)
             # An heir stays new, or a constant would take its fields to other keys.
