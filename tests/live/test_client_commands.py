@@ -112,7 +112,8 @@ def test_the_shell_reads_from_a_pipe(dictionary: LiveCluster) -> None:
     assert lines[0].startswith("OK  link ")
     assert lines[1].startswith("(integer) 2  link ")
     assert lines[2].split()[:4] == ["server", "state", "link", "dictionary"]
-    assert lines[6] == "INCR key"
+    assert lines[6].startswith("Size: database 0 has ")
+    assert lines[7] == "INCR key"
     assert result.stderr.startswith("line 3: Wrong number of arguments for 'incr' command.")
     assert result.returncode == 2
 
