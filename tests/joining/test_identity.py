@@ -164,10 +164,15 @@ def test_a_voter_that_has_data_in_such_a_directory_warns(machine, monkeypatch, c
     assert settings.secrets == (f'"${SECRET}"',)
 
 
-@pytest.mark.parametrize("directory", ["data", "O'Brien/data", "users'/x", "c$/data", "a%20b%20c"])
+@pytest.mark.parametrize(
+    "directory",
+    ["data", "O'Brien/data", "users'/x", "c$/data", "a%20b%20c", "a$b", "kids'", 'a "big" app'],
+)
 def test_ordinary_names_are_not_taken_for_quotes_or_variables(tmp_path, monkeypatch, directory):
     """The name of the working directory does not matter."""
     (tmp_path / "$work").mkdir()
     monkeypatch.chdir(tmp_path / "$work")
 
     assert not read_settings("app-0", "app-0", SECRET, directory).is_directory_unexpanded
+    absolute = tmp_path / "$work" / directory
+    assert not read_settings("app-0", "app-0", SECRET, absolute).is_directory_unexpanded

@@ -57,7 +57,7 @@ def check_expanded(settings: Settings) -> str | None:
         f"the directory {directory} has quotes or an unexpanded variable in its name, so it is "
         "probably not on the volume that you mean"
     )
-    remedy = f"write the plain path in {VARIABLES['directory']}, or in the argument directory"
+    remedy = f"give a path without them in {VARIABLES['directory']}, or in the argument directory"
     if owner_of(directory) is None and not any(directory.glob("*.state")):
         raise ConfigError(f"{fault}: {remedy}")
     return (

@@ -50,7 +50,7 @@ STOPPED_VARIABLE = "MULTIPAXOS_STOPPED"
 ISOLATED_VARIABLE = "MULTIPAXOS_ISOLATED"
 """Holds the port and the directory of a test run's private cluster, with a space between them."""
 
-_UNEXPANDED = re.compile(r"""^['"]|['"]$|"|\$[{(A-Za-z_]|%[A-Za-z_]\w{2,}%""")
+_UNEXPANDED = re.compile(r"""(^|[/\\])['"“]|"$|\$[{(A-Z_]|\B\$[a-z]|%[A-Za-z_]\w{2,}%""")
 """Matches quotes, and the variables of shells, Kubernetes and Windows."""
 
 isolated = os.environ.get(ISOLATED_VARIABLE, "")
@@ -148,6 +148,8 @@ def read_settings(
     if keys is None or path is None:
         keys, path = _for_loopback(entries, own, keys, path)
     written = str(directory or os.environ.get(VARIABLES["directory"], "")).strip()
+    with suppress(OSError):  # The working directory may have any name.
+        written = written.removeprefix(str(Path.cwd()))
     return Settings(
         entries=entries,
         me=own,
