@@ -9,6 +9,7 @@ from typing import Any
 import click
 
 from multipaxos.cli.entry import BadInputError
+from multipaxos.cli.join_variables import joined_config
 from multipaxos.cli.parameters import F, FilePath, Parsed, option
 from multipaxos.client import BadArgumentError
 from multipaxos.client.addresses import Addresses, check_database, read_addresses
@@ -69,11 +70,19 @@ def given_login() -> dict[str, Any]:
     return {name: kept[name] for name in LOGIN if kept.get(name) is not None}
 
 
-def client_config(path: Path | None, *, takes_hosts: bool = False) -> Config:
-    """Return the configuration in the file *path*, or the built-in one; the LOGIN options win."""
+def client_config(
+    path: Path | None, *, takes_hosts: bool = False, may_be_joined: bool = False
+) -> Config:
+    """
+    Return the configuration in the file *path*, or the built-in one; the LOGIN options win.
+
+    If the cluster *may_be_joined*, the variables of ``join`` stand in for a missing file.
+    """
     load, given = load_servers_or_hosts if takes_hosts else load_config, given_login()
     file = given.get("password_file")
-    config = built_in_config() if path is None else load(path, reads_password=file is None)
+    config = joined_config(path) if may_be_joined else None
+    if config is None:
+        config = built_in_config() if path is None else load(path, reads_password=file is None)
     return replace(
         config,
         tls=_tls_files(config.tls, config.patroni),

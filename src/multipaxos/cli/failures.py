@@ -16,6 +16,7 @@ from multipaxos.cli.entry import (
     error_as_json,
     sentence,
 )
+from multipaxos.cli.join_variables import uses_join_variables
 from multipaxos.client import (
     AuthenticationError,
     ClientError,
@@ -60,7 +61,8 @@ def completed(advice: str) -> str:
     typed = click.get_current_context().params
     via = typed.get("via")
     shown = via and ("ADDRESSES" if "@" in via else via)  # Never show a password.
-    options = {"config": typed.get("config_path"), "via": shown, **given_login()}
+    config_path = None if uses_join_variables() else typed.get("config_path")
+    options = {"config": config_path, "via": shown, **given_login()}
     return with_options(advice, {option_of(name): value for name, value in options.items()})
 
 

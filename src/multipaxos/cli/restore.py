@@ -93,7 +93,7 @@ def restore(
     run it. Exit code 2: the servers already have a state, the old ones still serve, or the command
     is invalid.
     """
-    config = client_config(config_path)
+    config = client_config(config_path, may_be_joined=True)
     server_of(config, uid)
     directory = state_directory(config, directory)
     _refuse_if_there_is_data(config, directory, uid)

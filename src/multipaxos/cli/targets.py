@@ -214,7 +214,7 @@ def read_targets(
     config_path: Path | None, via: str | None, timeout_seconds: float, *, as_json: bool = False
 ) -> Targets:
     """Return the servers that these options, and those for the login, name."""
-    config = client_config(config_path, takes_hosts=True)
+    config = client_config(config_path, takes_hosts=True, may_be_joined=via is None)
     if via is None and config.patroni is not None:
         via = config.patroni.hosts
     if via is not None:

@@ -12,6 +12,7 @@ import click
 
 from multipaxos.cli.connections import given_login
 from multipaxos.cli.entry import BadInputError, FailedError, sentence
+from multipaxos.cli.join_variables import uses_join_variables
 from multipaxos.cli.parameters import (
     FilePath,
     Parsed,
@@ -242,7 +243,7 @@ def _command_line(targets: Targets) -> str:
     """Return this command, with the options that lead to the same Valkey in any directory."""
     given, login = click.get_current_context().params, given_login()
     values = {
-        "config": targets.config.path,
+        "config": None if uses_join_variables() else targets.config.path,
         "via": given["via"] and re.sub(r"//[^,]*@", "//", given["via"]),
         **login,
         "name": given["name"] != "default" and given["name"],

@@ -4,7 +4,8 @@ import codecs
 import os
 import ssl
 import tempfile
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -81,16 +82,25 @@ class DerivedContext(Context):
 
     def _make(self) -> ssl.SSLContext:
         context = ssl.create_default_context(cadata=self._trusted)
-        own = self._own.encode()
-        # The module ssl takes a private key only from a file. On Linux, that file needs no disk.
-        with (
-            suppress(AttributeError, OSError),
-            os.fdopen(os.memfd_create("key"), "wb", 0) as memory,
-        ):
-            memory.write(own)
-            context.load_cert_chain(f"/proc/self/fd/{memory.fileno()}")
-            return context
-        with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
-            (path := Path(folder, CERTIFICATE)).write_bytes(own)
+        # The module ssl takes a private key only from a file.
+        with temporary_file(self._own.encode()) as path:
             context.load_cert_chain(path)
         return context
+
+
+@contextmanager
+def temporary_file(content: bytes) -> Iterator[Path]:
+    """Yield a private file with *content*, for this process. On Linux, the file needs no disk."""
+    with ExitStack() as stack:
+        try:
+            descriptor = os.memfd_create("key")
+            stack.callback(os.close, descriptor)
+            os.fchmod(descriptor, 0o600)
+            path = Path(f"/proc/self/fd/{descriptor}")
+            path.write_bytes(content)
+        except (AttributeError, OSError):
+            folder = stack.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True))
+            path = Path(folder, CERTIFICATE)
+            path.touch(0o600)
+            path.write_bytes(content)
+        yield path
