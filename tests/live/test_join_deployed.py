@@ -76,6 +76,29 @@ def test_ready_follows_a_voter_through_a_lost_volume(machine):
     assert "has caught up" in until(lambda: (said := ready()).startswith("0") and said)
 
 
+def test_only_a_process_that_has_never_reached_its_cluster_is_told_to_wait_longer(machine):
+    """That holds before the founding, and when a server with data is the first to come back."""
+    entries = [f"127.0.0.1:{machine.port()}" for _ in range(2)]
+    common = {"peers": " ".join(entries), "secret": SECRET}
+    own, other = ({**common, "me": it, "state_dir": f"data-{n}"} for n, it in enumerate(entries))
+    read = BEGIN + (
+        "store = join(timeout_seconds=1)\n"
+        "while True: print('read', until_it_works(lambda: store.get('key'))); time.sleep(0.1)"
+    )
+    advice = "a long timeout_seconds"
+
+    first = machine.start("-c", read, **own)
+    first.wait_for(advice)
+    second = machine.start("-c", STAY, **other)
+    first.wait_for("read None")
+    second.kill()
+    machine.kill_server("data-1")
+    first.wait_for("error:", first.printed.count("error:") + 2)
+
+    assert advice not in first.printed.partition("read None")[2]
+    machine.start("-c", read, **own).wait_for(advice)
+
+
 def test_a_voter_serves_metrics_and_can_read_without_clocks(machine):
     """Each read then takes a link of its own."""
     address = f"127.0.0.1:{machine.port()}"

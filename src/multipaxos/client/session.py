@@ -116,6 +116,8 @@ class ClientSession:
         *lacks_chain* is true if the last server that was asked for the member list had no
         replicated log, although this client knows that the cluster has one.
         """
+        self.has_succeeded = False
+        """Whether the cluster has ever executed a request of this session."""
         self._heard_at = 0.0
         """When the connected server last answered."""
         self.servers.learn_at = min(self.servers.learn_at, self.seconds() + LEARN_AFTER_SECONDS)
@@ -448,6 +450,7 @@ class ClientSession:
     def _noted(self, server: Endpoint, outcome: Outcome) -> Outcome:
         if isinstance(outcome, Chosen):
             self.progress.hear(outcome.link + 1, server)
+            self.has_succeeded = True
         return outcome
 
 

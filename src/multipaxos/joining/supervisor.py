@@ -49,6 +49,10 @@ STATUS_SECONDS = 2.0
 """By then, a new server has replaced the status of the previous server."""
 HELD_UP_SECONDS = 60.0
 """How long an old process may keep its own server alive before the log says so."""
+COLD_START_ADVICE = (
+    "this process has never reached its cluster, which may still be starting: give a call at "
+    "import a long timeout_seconds, because a replica that exits takes its server along"
+)
 
 log = logging.getLogger("multipaxos")
 
@@ -137,7 +141,21 @@ class Supervisor:
             self._caches.restart(self._settings)
 
     def explain(self) -> str:
-        """Say what is wrong with this replica's server, for the error of a call."""
+        """Say what may be wrong with this replica, for the error of a call."""
+        reasons = [self._server_trouble()]
+        if not (self._settings.is_stopped or self._has_reached_cluster()):
+            reasons.append(COLD_START_ADVICE)
+        return "; ".join(filter(None, reasons))
+
+    def _has_reached_cluster(self) -> bool:
+        # A connection proves nothing, because a server also answers while it has no majority.
+        for pool in tuple(self._pools):
+            with pool.lock:
+                if any(session.has_succeeded for session in pool.sessions):
+                    return True
+        return False
+
+    def _server_trouble(self) -> str:
         if self._trouble or not isinstance(self._own, Entry):
             return self._trouble
         status, server = read_status(self._directory), f"this replica's server, {self._own.uid},"
