@@ -80,6 +80,21 @@ def test_the_proxy_is_shared_restarted_and_ended(machine):
     until(lambda: not machine.proxies())
 
 
+def test_a_proxy_warns_only_if_it_is_terminated_while_in_use(machine):
+    """By default, systemd signals all processes of a service at once."""
+    program, url = start(machine, peers=alone(machine))
+    until(lambda: ask(url, "PING") is True and len(machine.proxies()) == 1)
+    (proxy,) = machine.proxies()
+
+    os.kill(proxy, signal.SIGTERM)
+    program.wait_for("KillMode=process")
+    until(lambda: proxy not in machine.proxies() and ask(url, "PING") is True)
+    program.kill()
+    until(lambda: not machine.proxies())
+
+    assert (machine.folder / ".multipaxos/server.log").read_text().count("KillMode") == 1
+
+
 def test_the_proxy_needs_a_password_and_spares_database_0(machine):
     """The password of each secret works, and stands in no file or command line."""
     peers, other = alone(machine), SECRET.upper()

@@ -81,12 +81,11 @@ def _run_proxy(directory: Path, order: dict[str, Any]) -> int:
     # A client that connects during the slow imports waits in the socket's backlog.
     if (listener := native.as_orphan(lambda: _take_port(locks, *order["address"]))) is None:
         return 0
-    Thread(
-        target=_stop_when_unused, args=(locks, USERS + order["fingerprint"]), daemon=True
-    ).start()
+    users = USERS + order["fingerprint"]
+    Thread(target=_stop_when_unused, args=(locks, users), daemon=True).start()
     from multipaxos.joining.proxy import serve  # noqa: PLC0415 - only the winner needs it
 
-    return serve(directory, order, listener)
+    return serve(directory, order, listener, lambda: _is_used(locks, users))
 
 
 def _take_port(locks: Locks, host: str, port: int) -> socket.socket | None:
@@ -110,13 +109,19 @@ def _stop_when_unused(locks: Locks, users: int) -> None:
     used_at = boot_seconds()
     while boot_seconds() < used_at + LINGER_SECONDS:
         time.sleep(LOOK_SECONDS)
-        if locks.take(users):
-            locks.release(users)
-            if os.fstat(locks.descriptor).st_nlink == 0:
-                break  # The directory was deleted, so no process can come back to it.
-        else:
+        if _is_used(locks, users):
             used_at = boot_seconds()
+        elif os.fstat(locks.descriptor).st_nlink == 0:
+            break  # The directory was deleted, so no process can come back to it.
     native.terminate_self()
+
+
+def _is_used(locks: Locks, users: int) -> bool:
+    """Tell whether a process of the program shares the lock on the byte *users*."""
+    if not locks.take(users):
+        return True
+    locks.release(users)
+    return False
 
 
 if __name__ == "__main__":
