@@ -139,3 +139,32 @@ print(all(connections()), count(), lock.seconds_left > 0)
     printed = machine.start("-c", BEGIN + program).finish()
 
     assert printed.split() == [*"121342", "False", "False", "None", "True", "3", "True"]
+
+
+def test_a_fork_waits_for_a_line_that_join_is_logging(machine):
+    """A worker of Celery would inherit the locked stderr, and hang when its first task prints."""
+    program = """
+import io, logging, threading
+
+writing = threading.Event()
+forking = threading.Event()
+stream_lock = threading.Lock()
+
+class Stream(io.StringIO):
+    def write(self, text):
+        with stream_lock:
+            writing.set()
+            forking.wait()
+
+logging.basicConfig(stream=Stream())
+store = join()
+writing.wait()
+os.register_at_fork(before=forking.set)
+if os.fork() == 0:
+    os._exit(stream_lock.locked())
+print("the child's status:", os.wait()[1])
+"""
+
+    printed = machine.start("-c", BEGIN + program, peers=alone(machine), stopped="1").finish()
+
+    assert "the child's status: 0" in printed

@@ -13,7 +13,8 @@ Reading order:
 4. ``launch`` starts the server's process, ``background``, with the Python that ``program`` finds.
    There, ``server`` chooses the server's options, and ``reporter`` reports on it.
 5. ``directory``: the files and locks through which all these processes cooperate. ``files`` makes
-   the configuration and the keys, ``tls`` connects, and ``relay`` passes the server's log on.
+   the configuration and the keys, ``tls`` connects, and ``relay`` passes the server's log on to
+   ``program_log``.
 6. ``readiness``: the check behind ``multipaxos ready``.
 7. For ``redis_url``, ``proxy_supervisor`` keeps a second background process, ``proxy``, running.
    ``eviction`` keeps a cache within its size.

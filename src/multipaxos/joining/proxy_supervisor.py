@@ -7,6 +7,7 @@ from pathlib import Path
 
 from multipaxos.joining.directory import PROXY_LOCKS, Locks
 from multipaxos.joining.launch import launch_proxy
+from multipaxos.joining.program_log import log
 from multipaxos.joining.settings import Settings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.native import native
@@ -16,8 +17,6 @@ START_SECONDS = 20.0
 POLL_SECONDS = 0.01
 PAUSE_SECONDS = 3.0
 """The least time between two starts by one process."""
-
-log = logging.getLogger("multipaxos")
 
 
 class ProxySupervisor:
@@ -67,4 +66,4 @@ class ProxySupervisor:
         except OSError as error:
             if str(error) != self._trouble:
                 self._trouble = str(error)
-                log.warning("this process cannot start the proxy of redis_url: %s", error)
+                log(logging.WARNING, f"this process cannot start the proxy of redis_url: {error}")

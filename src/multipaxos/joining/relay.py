@@ -5,14 +5,13 @@ import logging
 from pathlib import Path
 
 from multipaxos.joining.directory import LOG, Locks, write_file
+from multipaxos.joining.program_log import log
 from multipaxos.system.native import native
 
 LOG_BYTES_MAX = 2**20
 """A longer log is moved to a second file, which replaces the previous one."""
 LEVELS = {"warning": logging.WARNING, "error": logging.ERROR}
 POSITION_BYTES = 8
-
-log = logging.getLogger("multipaxos")
 
 
 def relay_log(directory: Path, locks: Locks, *, skips: bool = False) -> None:
@@ -50,4 +49,4 @@ def _relay(line: str) -> None:
     except (ValueError, KeyError, TypeError):
         level, text = logging.ERROR, line  # Python itself has printed this, as in a traceback.
     if level is not None:
-        log.log(level, "%s", text)
+        log(level, text)

@@ -29,6 +29,7 @@ from multipaxos.joining.identity import (
     owner_of,
 )
 from multipaxos.joining.launch import launch_server
+from multipaxos.joining.program_log import log
 from multipaxos.joining.proxy_supervisor import ProxySupervisor
 from multipaxos.joining.relay import relay_log
 from multipaxos.joining.settings import STOPPED_VARIABLE, Settings
@@ -53,8 +54,6 @@ COLD_START_ADVICE = (
     "this process has never reached its cluster, which may still be starting: give a call at "
     "import a long timeout_seconds, because a replica that exits takes its server along"
 )
-
-log = logging.getLogger("multipaxos")
 
 
 class Supervisor:
@@ -296,4 +295,4 @@ class Supervisor:
         """Log *text* once. One process speaks for the replica, unless only this one can know."""
         if (self._is_relay or by_anybody) and text not in self._said:
             self._said.add(text)
-            log.log(level, "%s", text)
+            log(level, text)
