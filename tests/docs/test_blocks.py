@@ -129,6 +129,21 @@ def check_stateful_set(block: Block, _directory: Path) -> None:
     assert budget["spec"]["selector"] == pods["spec"]["selector"]
 
 
+def check_one_off_pod(block: Block, _directory: Path) -> None:
+    """Find the StatefulSet's image, list and secret in it; tools/containers runs it."""
+    (pods,) = (each for each in blocks_in("docs/deploy.md") if each.kind == "yaml kubernetes")
+    assert all(yaml.safe_load_all(block.text))
+    for line in re.findall(r"(?:image:|MULTIPAXOS_PEERS|MULTIPAXOS_SECRET).*", pods.text):
+        assert line in block.text
+
+
+def check_service(block: Block, _directory: Path) -> None:
+    """Find its command in the Django guide; tools/hosts runs it."""
+    (command,) = re.findall(r"ExecStart=/opt/hall/.venv/bin/(.*)", block.text)
+    assert any(command in each.text for each in blocks_in("docs/django.md"))
+    assert "KillMode=process" in block.text.splitlines()
+
+
 def check_procedure(block: Block, _directory: Path) -> None:
     """Check the syntax, and our commands in the containers; tools/containers types it all."""
     if bash := shutil.which("bash"):
@@ -212,6 +227,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "python embedded": check_live_python,
     "text output embedded": check_python,
     "ini": check_unit,
+    "ini service": check_service,
     "toml": check_toml,
     "toml users": check_users,
     "toml pyproject": check_pyproject,
@@ -219,6 +235,8 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "yaml patroni": check_patroni,
     "yaml compose": check_compose,
     "yaml kubernetes": check_stateful_set,
+    "yaml pod": check_one_off_pod,
+    "yaml cronjob": check_one_off_pod,
     "json datagram": check_datagram,
     "json snapshot": check_snapshot,
     "json state": check_votes_and_snapshot,

@@ -26,7 +26,7 @@ BLOCKS = [
 @pytest.mark.parametrize("block", [pytest.param(block, id=block.place) for block in BLOCKS])
 def test_a_block_stops_at_its_first_failure(block: Block, tmp_path: Path) -> None:
     """Otherwise a mistyped backup would be followed by the start of an empty cluster."""
-    for name in ("multipaxos", "ssh", "docker", "kubectl", "cp", "rm", "sleep"):
+    for name in ("multipaxos", "ssh", "docker", "kubectl", "with_volume", "cp", "rm", "sleep"):
         (tmp_path / name).write_text(PROGRAM)
         (tmp_path / name).chmod(0o755)
     for name in ("monday.backup", "reader.toml"):

@@ -33,6 +33,14 @@ while True:
         print("error:", error)
     time.sleep(0.3)
 """
+DJANGO_TEST_CASE = """
+from django.test import TestCase
+from hall.shared import seats
+
+class Seats(TestCase):
+    def test_clear(self):
+        seats.clear()
+"""
 
 
 def steps_in(guide):
@@ -117,9 +125,10 @@ def test_the_django_project_works_as_typed(machine):
     worker.wait_for("ticket: 7F for Ada")
     worker.kill()
 
+    (machine.folder / "hall/tests.py").write_text(DJANGO_TEST_CASE)
     for options in ("", "-n 2"):
         tests = site.start(f"MULTIPAXOS_PEERS=localhost {test.command} {options}")
-        assert "2 passed" in tests.finish()
+        assert "3 passed" in tests.finish()
     site.follow(steps[-1:])
     check_reports_outlast_a_worker(site, web)
 
@@ -198,9 +207,9 @@ class Deployment:
         return self.start(command).finish()
 
     def follow(self, heading: str, only: str = "") -> None:
-        """Type the commands that Compose runs in a voter below *heading*, with files for pipes."""
+        """Type the commands that Compose runs below *heading*, with files for pipes."""
         typed = "\n".join(commands(OPERATE, heading, "compose"))
-        for command, file in re.findall(r"app-0 (multipaxos [\w -]+)(?:[<>](\S+))?", typed):
+        for command, file in re.findall(r" (multipaxos [\w -]+)(?:[<>](\S+))?", typed):
             if re.search(only, command):
                 self.command(command.replace(" - ", f" {file} "))
 

@@ -53,6 +53,10 @@ class Compose(JoinedDeployment):
         self.run("docker compose down --volumes && rm secret.env")
 
     @override
+    def restart_with(self, variable: str, value: str) -> None:
+        self.run(f"echo {variable}={value} >>secret.env && docker compose up --detach")
+
+    @override
     def edit_file(self, *, services: int = 3, listed: int = 3) -> None:
         peers = ", ".join(f"app-{number}" for number in range(listed))
         file = yaml.safe_load(self._file().replace("app-0, app-1, app-2", peers))

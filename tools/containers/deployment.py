@@ -66,6 +66,10 @@ class JoinedDeployment(Deployment):
     def destroy(self) -> None:
         """Delete the replicas, their volumes and their secret."""
 
+    @abstractmethod
+    def restart_with(self, variable: str, value: str) -> None:
+        """Replace all replicas together, with one more *variable*. Do not wait for them."""
+
     def edit_file(self, *, services: int = 3, listed: int = 3) -> None:
         """Make the edits that the guide describes in words. Does nothing by default."""
 

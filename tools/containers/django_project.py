@@ -60,20 +60,26 @@ class DjangoProject(Compose):
         self._expect("app-1", "/seats/7F", {"who": "Bob"}, {"who": "Ada"})
         self.run_in("extra", *commands(DJANGO, "Test it", "join"))
         self._expect("app-2", "/export", {}, ["7F"])
-        lines = ("ticket: 7F for Ada", "report: 1 sold, 0 users")
+        lines = ("ticket: 7F for Ada", "report: 1 sold, 1 users")
         wait_until(lambda: all(it in self.run("docker compose logs") for it in lines), "jobs run")
 
     def kill_each(self) -> None:
         """Kill one replica after the other. No other replica may restart."""
         for victim in (*self.voters, "extra"):
-            before, self._kills = self._restarts(), 1
-            faults.kill(self, victim)
+            before = self.restarts()
+            self.kill(victim)
             self.settle()
-            if self._restarts() != before + 1:
+            if self.restarts() != before + 1:
                 raise PlayError(f"another replica has ended while {victim} was killed")
         print(f"Tasks that killed workers had taken: {len(self._lost & self._unfinished())}")
 
-    def _restarts(self) -> int:
+    def kill(self, victim: str) -> None:
+        """Kill a replica, whose workers may have taken tasks."""
+        self._kills += 1
+        faults.kill(self, victim)
+
+    def restarts(self) -> int:
+        """Return how often Docker has restarted any replica."""
         counts = self.run("docker inspect --format '{{.RestartCount}}' $(docker ps -aq)")
         return sum(map(int, counts.split()))
 

@@ -5,16 +5,33 @@ import time
 from tools.containers.deployment import JoinedDeployment
 from tools.containers.failure import PlayError, wait_until
 from tools.containers.kubernetes import Kubernetes
+from tools.containers.manual import DEPLOY, commands
 
 PAUSE_SECONDS = 15
 DNS_DOWN_SECONDS = 60
 
 
 def roll_out(pods: Kubernetes, times: int = 1) -> None:
-    """Restart all pods. Only the startup probe separates one rollout from the next."""
+    """Restart all pods. Each rollout begins as soon as the previous one is reported complete."""
     for _ in range(times):
         pods.run("kubectl rollout restart statefulset/app")
         pods.run("kubectl rollout status statefulset/app")
+
+
+def undo_rollouts(pods: Kubernetes) -> None:
+    """Undo a rollout that is stuck at its first pod, and one that is stuck at its second."""
+    _roll_out_until(pods, "app-2")
+    pods.run("kubectl rollout undo statefulset/app")
+    pods.settle()
+
+    _roll_out_until(pods, "app-1")
+    for command in commands(DEPLOY, "Undo a rollout", pods.kind):
+        pods.run(command)
+
+
+def _roll_out_until(pods: Kubernetes, victim: str) -> None:
+    pods.run(f"kubectl set env statefulset/app CRASH_HOST={victim}")
+    wait_until(lambda: "on this host" in pods.run(f"kubectl logs {victim}"), f"{victim} crashes")
 
 
 def scale(pods: Kubernetes) -> None:

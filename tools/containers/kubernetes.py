@@ -4,8 +4,10 @@ import json
 
 from tools.containers.deployment import JoinedDeployment
 from tools.containers.failure import wait_until
-from tools.containers.manual import DEPLOY, blocks
+from tools.containers.manual import DEPLOY, blocks, commands
 from typing_extensions import override
+
+MAINTENANCE = "Reach a volume without the program"
 
 
 class Kubernetes(JoinedDeployment):
@@ -22,6 +24,8 @@ class Kubernetes(JoinedDeployment):
     def deploy(self) -> None:
         (manifests,) = blocks(DEPLOY, "With Kubernetes", "yaml kubernetes")
         (self.sandbox.home / "hall.yaml").write_text(manifests, encoding="utf-8")
+        (pod,) = blocks(DEPLOY, MAINTENANCE, "yaml pod")
+        (self.sandbox.home / "maintenance.yaml").write_text(pod, encoding="utf-8")
         self.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
         self.follow("With Kubernetes")
 
@@ -56,6 +60,20 @@ class Kubernetes(JoinedDeployment):
     @override
     def destroy(self) -> None:
         self.run("kubectl delete --filename hall.yaml && kubectl delete secret,pvc --all")
+
+    @override
+    def restart_with(self, variable: str, value: str) -> None:
+        self.run(f"kubectl set env statefulset/app {variable}={value}")
+        self.run("kubectl delete pods --selector app=hall")
+
+    @override
+    def procedure(self, heading: str) -> list[str]:
+        return [*map(self.with_function, super().procedure(heading))]
+
+    def with_function(self, command: str) -> str:
+        """Define the guide's shell function before *command*, which gets a new shell."""
+        (definition,) = commands(DEPLOY, MAINTENANCE, self.kind)
+        return f"{definition}\n{command}"
 
     def evict(self, pod: str) -> None:
         """Ask to evict *pod*, as a node's drain does. Raises PlayError if that is refused."""

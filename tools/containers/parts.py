@@ -8,6 +8,7 @@ from typing import Any, Generic, TypeVar
 from tools.containers import faults, procedures
 from tools.containers.acts import FAULT, NO_FAILED_CALL, OUTAGE, ROLLOUT, Act
 from tools.containers.compose import Compose
+from tools.containers.crawl import crawl
 from tools.containers.deployment import Deployment
 from tools.containers.django_project import DjangoProject
 from tools.containers.kubernetes import Kubernetes
@@ -27,6 +28,7 @@ class Part(Generic[D]):
 
 PAGES = Act("pages", procedures.serve_pages, NO_FAILED_CALL)
 SECRET = Act("secret", procedures.change_secret, ROLLOUT)
+NIGHTLY = Act("nightly", procedures.restore_nightly_backup, OUTAGE)
 FAULTS = [
     Act("kill", faults.kill, FAULT),
     Act("pause", faults.pause, FAULT),
@@ -38,6 +40,7 @@ PROCEDURES = [
     Act("restore", procedures.restore, OUTAGE),
     Act("recover", procedures.recover, OUTAGE),
     Act("staging", procedures.copy_to_staging, OUTAGE),
+    Act("crashes", procedures.restore_after_crashes, OUTAGE),
 ]
 
 # The longest parts come first.
@@ -47,13 +50,14 @@ PARTS: list[Part[Any]] = [
         Kubernetes,
         [Act("ten-rollouts", partial(faults.roll_out, times=10), ROLLOUT)],
     ),
-    Part("procedures", Kubernetes, PROCEDURES),
+    Part("procedures", Kubernetes, [NIGHTLY, *PROCEDURES]),
     Part(
         "faults",
         Kubernetes,
         [
             PAGES,
             Act("scale", faults.scale, FAULT),
+            Act("undo", faults.undo_rollouts, FAULT),
             Act("evict", faults.evict, FAULT),
             *FAULTS,
             Act("dns", faults.stop_dns, NO_FAILED_CALL),
@@ -68,6 +72,7 @@ PARTS: list[Part[Any]] = [
             Act("use", DjangoProject.use, NO_FAILED_CALL),
             Act("release", procedures.change_release, NO_FAILED_CALL),
             Act("kill-each", DjangoProject.kill_each, NO_FAILED_CALL),
+            Act("cache", crawl, NO_FAILED_CALL),
         ],
     ),
     Part(

@@ -5,6 +5,10 @@ import uuid
 
 from tools.containers.deployment import JoinedDeployment
 from tools.containers.failure import PlayError, wait_until
+from tools.containers.kubernetes import Kubernetes
+from tools.containers.manual import OPERATE, blocks
+
+NIGHTLY = "Every night, with Kubernetes"
 
 
 def serve_pages(replicas: JoinedDeployment) -> None:
@@ -65,6 +69,56 @@ def restore(replicas: JoinedDeployment) -> None:
     replicas.load.audit_restore(replicas.writers(), kept)
     if mistake in replicas.run_in("app-0", f"multipaxos execute KEYS {mistake}"):
         raise PlayError("a write that came after the backup has survived the restore")
+
+
+def restore_after_crashes(replicas: JoinedDeployment) -> None:
+    """Restore for a program that needs its store at import, and crashes on the present data."""
+    kept = replicas.load.acknowledged()
+    replicas.follow("Back up")
+    replicas.run_in("app-0", "multipaxos set corrupt yes")
+    replicas.restart_with("CRASH_KEY", "corrupt")
+    logs = f"({replicas.describe}) 2>&1 | grep 'cannot start with this data'"
+    wait_until(lambda: replicas.run(logs), "the program crashes")
+    replicas.follow("Restore a backup")
+    replicas.load.audit_restore(replicas.writers(), kept)
+
+
+def restore_nightly_backup(pods: Kubernetes) -> None:
+    """Let the CronJob fail and succeed on a volume with too many backups, and restore its file."""
+
+    def in_backups(command: str) -> list[str]:
+        typed = f"with_volume hall-backups sh -c 'cd /data && {command}'"
+        return pods.run(pods.with_function(typed)).split()
+
+    (manifests,) = blocks(OPERATE, NIGHTLY, "yaml cronjob")
+    (pods.sandbox.home / "backup.yaml").write_text(manifests, encoding="utf-8")
+    install, fetch = pods.procedure(NIGHTLY)
+    pods.run(install)
+    older = " ".join(f"2020-01-0{day}T023000.backup" for day in range(1, 9))
+    before = in_backups(f"touch {older} && ls *.backup")
+
+    pods.run(
+        "kubectl create job damaged --from cronjob/hall-backup --dry-run=client --output json | "
+        "sed 's/multipaxos inspect/truncate --size=-9 unverified; &/' | kubectl create --filename -"
+    )
+    pods.run("kubectl wait --for=jsonpath={.status.failed} --timeout=5m job/damaged")
+    pods.run("kubectl logs job/damaged; kubectl delete job damaged --cascade=foreground")
+    if in_backups("ls *.backup") != before:
+        raise PlayError("a job with a damaged backup has changed the good backups")
+
+    kept = pods.load.acknowledged()
+    pods.run("kubectl create job second --from cronjob/hall-backup")
+    pods.run("kubectl wait --for=condition=Complete --timeout=5m job/second")
+    if (after := in_backups("ls *.backup"))[:-1] != before[-6:]:
+        raise PlayError(f"these are not the last seven backups: {after}")
+
+    pods.run_in("app-0", "multipaxos set next-day made")
+    pods.run(fetch)
+    pods.follow("Restore a backup")
+    pods.load.audit_restore(pods.writers(), kept)
+    if "next-day" in pods.run_in("app-0", "multipaxos execute KEYS next-day"):
+        raise PlayError("a write that came after the backup has survived the restore")
+    pods.run("kubectl delete --filename backup.yaml")
 
 
 def copy_to_staging(replicas: JoinedDeployment) -> None:

@@ -8,7 +8,8 @@ from functools import partial
 import redis
 import rq
 from django.contrib.sessions.backends.cache import SessionStore
-from django.core.cache import cache
+from django.core.cache import caches
+from django.utils.connection import ConnectionProxy
 from fastapi import FastAPI
 from hall.shared import store
 from hall.tasks import app as celery
@@ -19,6 +20,8 @@ from multipaxos import redis_url
 PAUSE_SECONDS = 2.0
 """The pause between two tasks. RQ forks for each, and must keep up on a busy machine."""
 
+cache = ConnectionProxy(caches, "sessions")
+"""The default cache would evict the counters."""
 client = redis.Redis.from_url(redis_url(store, database=4), socket_timeout=None)
 
 

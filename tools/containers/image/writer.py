@@ -70,7 +70,12 @@ def with_writer(app: FastAPI, store: Value) -> FastAPI:
 
 def beside_the_guide_s_app() -> FastAPI:
     """Return the application of docs/join.md, with a writer."""
-    return with_writer(importlib.import_module("app").app, join())
+    if os.environ.get("CRASH_HOST") == socket.gethostname():
+        raise SystemExit("the program cannot start on this host")
+    store = join()
+    if (key := os.environ.get("CRASH_KEY")) and store.get(key, timeout_seconds=300):
+        raise SystemExit("the program cannot start with this data")
+    return with_writer(importlib.import_module("app").app, store)
 
 
 def as_a_client() -> FastAPI:

@@ -1,0 +1,118 @@
+"""A crawler overflows the cache of the Django project, while users log in and book seats."""
+
+import re
+import time
+from collections import Counter
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
+from itertools import cycle, pairwise
+
+from tools.containers.django_project import TAKEN_TASKS, DjangoProject
+from tools.containers.failure import PlayError, wait_until
+
+MEMORY_BYTES = 2**30
+"""The guide's limit for a replica, which is four times the limit on its data."""
+PAGE_BYTES = 500_000
+BATCH_PAGES = 20
+CURL = "curl -fsS --fail-early -H 'Host: localhost'"
+PROCESSES = {
+    "proxy": r"joining\.background .* proxy",
+    "server": r"joining\.background",
+    "gunicorn": "gunicorn",
+    "Celery": "celery",
+}
+"""A process has the first name whose pattern matches its command line."""
+
+
+def crawl(project: DjangoProject) -> None:
+    """Cache as many bytes as a replica has memory, and kill the master halfway."""
+    began = time.time()
+    restarts = project.restarts()
+    victim = project.master()
+    survivors = [replica for replica in project.writers() if replica != victim]
+    sites = [f"{project.load.address_of(replica)}:8001" for replica in survivors]
+    batches = range(0, MEMORY_BYTES // PAGE_BYTES + 1, BATCH_PAGES)
+    seats: list[str] = []
+
+    def fetch(first: int, site: str) -> None:
+        if first == batches[len(batches) // 2]:
+            _report_memory(project, victim)
+            project.kill(victim)
+        last = first + BATCH_PAGES - 1
+        project.run(f"{CURL} '{site}/page?bytes={PAGE_BYTES}&n=[{first}-{last}]' >/dev/null")
+
+    with ThreadPoolExecutor(len(sites)) as crawlers:
+        fetches = [crawlers.submit(fetch, *batch) for batch in zip(batches, cycle(sites))]
+        while not all(each.done() for each in fetches):
+            seat = f"seat-{len(seats)}"
+            _log_in_and_book(project, sites[len(seats) % len(sites)], seat)
+            seats.append(seat)
+            time.sleep(1)
+    for each in fetches:
+        each.result()
+    print(f"  {len(batches) * BATCH_PAGES} pages in {time.time() - began:.0f} s")
+
+    _check_visits(project, sites[0], seats)
+    _check_schedule(project, since=began, victim=victim)
+    for replica in (*project.voters, "extra"):
+        _report_memory(project, replica)
+    if project.restarts() != restarts + 1:
+        raise PlayError(f"a replica has ended, apart from the one kill of {victim}")
+
+
+def _log_in_and_book(project: DjangoProject, site: str, seat: str) -> None:
+    project.run(f"{CURL} --cookie-jar {seat} {site}/login")
+    project.run(f"""{CURL} --cookie {seat} {site}/seats/{seat} --json '{{"who": "Ada"}}'""")
+
+
+def _check_visits(project: DjangoProject, site: str, seats: Sequence[str]) -> None:
+    """Check that each user is still logged in, has a seat, and has got a ticket."""
+    sold = project.run(f"{CURL} {site}/export --json '{{}}'")
+    for seat in seats:
+        if project.run(f"{CURL} --cookie {seat} {site}/user") != "ada" or f'"{seat}"' not in sold:
+            raise PlayError(f"the session or the booking of {seat} is lost")
+
+    def unsent() -> int:
+        return len({*seats} - {*project.run("docker compose logs | grep ticket:").split()})
+
+    wait_until(lambda: unsent() <= TAKEN_TASKS["celery"], "the tickets are sent")
+    print(f"  {len(seats)} logins and bookings; tickets that were not sent: {unsent()}")
+
+
+def _check_schedule(project: DjangoProject, *, since: float, victim: str) -> None:
+    """Check that no run has failed in the other replicas, and that the job still runs."""
+    logs = f"docker compose logs --timestamps --since {since:.0f}"
+    for line in project.run(logs).splitlines():
+        is_failure = re.search("the schedule 'report'|raised an exception|may be repeated", line)
+        if is_failure and not line.startswith(victim):
+            raise PlayError(f"a scheduled run has failed: {line}")
+
+    def runs() -> list[float]:
+        times = re.findall(r"(\S+) report: ", project.run(f"{logs} | grep report:"))
+        return sorted(datetime.fromisoformat(each).timestamp() for each in times)
+
+    now = time.time()
+    wait_until(lambda: runs()[-1] > now, "the scheduled job runs again")
+    gaps = [later - earlier for earlier, later in pairwise([since, *runs()])]
+    print(f"  {len(gaps)} scheduled runs, at most {max(gaps):.1f} s apart")
+
+
+def _report_memory(project: DjangoProject, replica: str) -> None:
+    """Print the peak of the largest process of each kind. Raises PlayError if one was killed."""
+    container = project.run(f"docker compose ps --quiet {replica}").strip()
+    group = f"/sys/fs/cgroup/memory/docker/{container}"
+    if int(project.run(f"cat {group}/memory.limit_in_bytes")) != MEMORY_BYTES:
+        raise PlayError(f"{replica} does not have the guide's limit on memory")
+    if "oom_kill 0" not in project.run(f"cat {group}/memory.oom_control"):
+        raise PlayError(f"a process of {replica} was killed for lack of memory")
+    listing = project.run(
+        f"for pid in $(cat {group}/cgroup.procs); do "
+        "echo $(grep VmHWM /proc/$pid/status) $(ps -ww -o args= $pid); done"
+    )
+    peaks = Counter[str]()
+    for kib, command in re.findall(r"VmHWM: (\d+) kB (.*)", listing):
+        if names := [name for name, pattern in PROCESSES.items() if re.search(pattern, command)]:
+            peaks[names[0]] = max(peaks[names[0]], 1024 * int(kib))
+    figures = ", ".join(f"{name} {size / 1e6:.0f} MB" for name, size in peaks.most_common())
+    print(f"  peak memory in {replica}: {figures}", flush=True)
