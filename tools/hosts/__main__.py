@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 import click
+from tools.hosts.django_units import play_units
 from tools.hosts.machines import CHECKOUT, make_image
 from tools.hosts.operator import Operator, tell
 from tools.hosts.steps import STEPS
@@ -61,6 +62,16 @@ def play(context: click.Context, first: str, last: str) -> None:
         tell(f"The servers' journals are in {journals}.")
     if last == NAMES[-1]:
         context.invoke(down)
+
+
+@main.command()
+@click.pass_context
+def django(context: click.Context) -> None:
+    """Stop the Django project's units while tasks run. After a failure, the machines stay up."""
+    context.invoke(down)
+    context.invoke(up, hosts=())
+    play_units(context.obj)
+    context.invoke(down)
 
 
 @main.command()

@@ -1,0 +1,138 @@
+"""Runs the Django project with the units of docs/deploy.md, and stops them while tasks run."""
+
+import re
+import secrets
+import shlex
+import shutil
+import sys
+import time
+from itertools import product
+from pathlib import Path
+
+from tools.containers.manual import DEPLOY, DJANGO, blocks, files_in
+from tools.hosts.machines import CHECKOUT, Machine, run, wait_for
+from tools.hosts.operator import Operator, tell
+
+WEB = "hall-web"
+WORKER = "hall-worker"
+BOTH = f"{WEB} {WORKER}"
+LIBRARIES = ("django", "gunicorn", "celery", "redis")
+TASKS_PER_STOP = 24
+DRAIN_SECONDS = 30
+SLOW_TASKS = """
+import time
+from celery.signals import task_prerun
+
+task_prerun.connect(lambda **_: time.sleep(1), weak=False)
+"""
+BOOK = """
+import sys
+from urllib.request import urlopen
+
+for seat in sys.argv[1:]:
+    urlopen(f"http://127.0.0.1:8000/seats/{seat}", b'{"who": "Ada"}').close()
+"""
+
+
+def play_units(you: Operator) -> None:
+    """Exit if a stop on host A loses a task, or if the default KillMode gets no warning."""
+    hosts = [you.hosts[name] for name in "ABC"]
+    _deploy(hosts)
+    host, front, _ = hosts
+    stops = (f"stop {WORKER}", f"restart {WORKER}", f"stop {WEB}", f"stop {BOTH}", "reboot")
+    for owner, stop in product((WORKER, WEB), stops):
+        seats = _stop_during_tasks(host, front, owner=owner, stop=stop)
+        wait_for("all tasks to run", lambda: seats <= _tickets(host))  # noqa: B023 - called at once
+        tell(f"{stop}, with the server in {owner}: all {len(seats)} tasks have run")
+    if "KillMode" in _journal(host):
+        sys.exit("The proxy has warned, although the units are right.")
+
+    _type(host, "sed -i /KillMode/d /etc/systemd/system/hall-*; systemctl daemon-reload")
+    seats = _stop_during_tasks(host, front, owner=WORKER, stop=f"stop {BOTH}")
+    wait_for("the proxy's warning", lambda: "KillMode=process" in _journal(host))
+    time.sleep(DRAIN_SECONDS)
+    tell(f"without KillMode, the proxy warns, and {len(seats - _tickets(host))} tasks have not run")
+
+
+def _deploy(hosts: list[Machine]) -> None:
+    """Start the project on all *hosts*. Only the first keeps its worker, and so gets all tasks."""
+    folder = hosts[0].folder
+    wheels = folder / "django-wheels"
+    shutil.copytree(folder / "wheels", wheels, dirs_exist_ok=True)
+    pip = (sys.executable, "-m", "pip", "-qq")
+    download = (*pip, "download", "--python-version=3.11", "--only-binary=:all:", "--dest", wheels)
+    # redis-py needs async-timeout only with the hosts' Python, which may be older than ours.
+    run(*download, *LIBRARIES, "async-timeout")
+    run(*pip, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", wheels, CHECKOUT)
+    peers = ",".join(host.address for host in hosts)
+    variables = f"MULTIPAXOS_PEERS={peers}\nMULTIPAXOS_SECRET={secrets.token_hex(32)}\n"
+    for host in hosts:
+        _install(host, wheels, variables)
+    for host in hosts:
+        _type(host, f"systemctl enable --now {BOTH}")
+    wait_for("the first booking", lambda: hosts[1].shell(_booking({"first"})).returncode == 0)
+    for host in hosts[1:]:
+        _type(host, f"systemctl stop {WORKER}")
+
+
+def _install(host: Machine, wheels: Path, variables: str) -> None:
+    shutil.copytree(wheels, host.root / "srv/wheels")
+    _type(
+        host,
+        "useradd --system --create-home hall; mkdir /opt/hall; cd /opt/hall; python3 -m venv .venv;"
+        f".venv/bin/pip install --find-links /srv/wheels multipaxos {' '.join(LIBRARIES)};"
+        ".venv/bin/django-admin startproject hall .; .venv/bin/python manage.py migrate;"
+        "echo 'from hall.redis_settings import *' >>hall/settings.py",
+    )
+    files = {f"/opt/hall/{name}": text for name, text in files_in(DJANGO).items()}
+    files["/opt/hall/hall/tasks.py"] += SLOW_TASKS
+    files["/etc/hall.env"] = variables
+    for unit in blocks(DEPLOY, "With systemd", "ini service"):
+        files[unit.splitlines()[0].removeprefix("# ")] = unit
+    for name, text in files.items():
+        (host.root / name.lstrip("/")).write_text(text)
+    (host.root / "etc/hall.env").chmod(0o600)
+
+
+def _stop_during_tasks(host: Machine, front: Machine, *, owner: str, stop: str) -> set[str]:
+    """Book seats at *front*, and *stop* the busy *host*, whose unit *owner* runs the server."""
+
+    def background_processes(units: str) -> int:
+        listed = host.shell(f"systemctl status --full --lines=0 {units}").stdout
+        return listed.count("joining.background")
+
+    _type(host, f"systemctl stop {BOTH}")
+    seats = {secrets.token_hex(4) for _ in range(TASKS_PER_STOP)}
+    _type(front, _booking(seats))
+    wait_for("the end of the server and the proxy", lambda: not background_processes(BOTH))
+    _type(host, f"systemctl start {owner}")
+    wait_for("a server and a proxy", lambda: background_processes(owner) > 1)
+    _type(host, f"systemctl start {BOTH}")
+    wait_for("the first task", lambda: seats & _tickets(host))
+    if stop == "reboot":
+        ask = "cat /proc/sys/kernel/random/boot_id"
+        before = _type(host, ask)
+        host.shell("systemctl reboot")
+        wait_for("the reboot", lambda: host.shell(ask).stdout not in ("", before))
+    else:
+        _type(host, f"systemctl {stop}; systemctl start {BOTH}")
+    return seats
+
+
+def _booking(seats: set[str]) -> str:
+    return shlex.join(["python3", "-c", BOOK, *seats])
+
+
+def _tickets(host: Machine) -> set[str]:
+    return {*re.findall(r"ticket: (\w+)", _journal(host))}
+
+
+def _journal(host: Machine) -> str:
+    return host.shell("journalctl --unit 'hall-*' --output cat").stdout
+
+
+def _type(host: Machine, line: str) -> str:
+    ended = host.shell(f"({line})")
+    if ended.returncode:
+        sys.exit(f"On {host.name}, this has failed: {line}\n{ended.stdout}")
+    return ended.stdout
