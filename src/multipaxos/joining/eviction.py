@@ -22,6 +22,7 @@ from multipaxos.client.wire import pack
 from multipaxos.configuration.address import ConfigError
 from multipaxos.joining.directory import CACHE_LOCKS, Locks
 from multipaxos.joining.files import proxy_passwords
+from multipaxos.joining.program_log import log
 from multipaxos.joining.settings import Settings
 from multipaxos.system.clock import boot_seconds
 from multipaxos.system.threads import sleep_for_new_thread, start_daemon
@@ -37,8 +38,6 @@ SPARE_PART = 0.02
 DELETE_COUNT = 500
 """The most keys in one DEL. A long write would delay all others."""
 READ_BYTES = 2**16
-
-log = logging.getLogger("multipaxos")
 
 
 def evict_some(call: Callable[..., Any], *, database: int, cursor: int, bytes_max: float) -> int:
@@ -142,7 +141,8 @@ class Evictor:
             except Exception as error:  # noqa: BLE001 - the cache would grow without a word
                 if self._warn_at is not None and boot_seconds() > self._warn_at:
                     self._warn_at = None
-                    log.warning("nothing is evicted from database %d: %s", self._database, error)
+                    text = f"nothing is evicted from database {self._database}: {error}"
+                    log(logging.WARNING, text)
             with suppress(OSError):
                 self._locks.release(self._database)
             self._sleep(POLL_SECONDS)
