@@ -161,3 +161,39 @@ def test_a_short_call_does_not_wait_for_long_calls_at_a_silent_server():
         await crowd
 
     run(main())
+
+
+@pytest.mark.parametrize("timeout", [5, 300])
+def test_a_crowd_with_short_timeouts_starves_no_other_call(timeout):
+    """In the order of deadlines, a call's turn would come only when it is late."""
+
+    async def main():
+        store = SlowCluster().store()
+
+        async def keep_writing():
+            while now() < 6:
+                await store.set("k", "v", timeout_seconds=2)
+
+        crowd = asyncio.gather(*(keep_writing() for _ in range(32)))
+        await asyncio.sleep(1)
+
+        assert await store.get("k", timeout_seconds=timeout) == "v"
+        assert now() < 3
+        await crowd
+
+    run(main())
+
+
+def test_a_burst_soon_gets_more_connections_to_a_distant_idle_cluster():
+    """Eight connections would need fifteen round trips."""
+
+    async def main():
+        cluster = SlowCluster()
+        cluster.work = lambda *_: asyncio.sleep(0.04)
+        store = cluster.store()
+
+        await asyncio.gather(*(store.increment("n", timeout_seconds=5) for _ in range(100)))
+
+        assert now() < 11 * 0.04
+
+    run(main())

@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from copy import copy
 from dataclasses import dataclass, field
+from math import inf
 from operator import attrgetter
 from random import Random
 from typing import Any, TypeVar
@@ -23,7 +24,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 from multipaxos.client.errors import ClientError, ClosedError, NotReachableError
 from multipaxos.client.master_route import MasterRoute
-from multipaxos.client.servers import Servers
+from multipaxos.client.servers import QUICK_ANSWER_SECONDS, Servers
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import Shell
 from multipaxos.system.clock import boot_seconds
@@ -40,6 +41,12 @@ BUDGET_MAX = 8
 """How many connections a new pool may open at once, and the most that a pool can save up."""
 ANSWERS_PER_CONNECTION = 10
 """A pool earns a connection once each busy session has had this many answers, much as in TCP."""
+QUICK_CONNECTION_CREDIT = 2
+"""What a pool earns if a call was quick although it had to connect: handshakes are cheap then."""
+YIELDING_PART = 0.1
+"""For this part of its time, a waiting call can be overtaken by calls that have less time."""
+YIELDING_SECONDS = 1.0
+"""The longest such time. Without a limit, a crowd with short timeouts would starve other calls."""
 LATE_SECONDS = 2.5
 """A waiting call is late once it has less time left than this, and less than half of its time."""
 
@@ -49,10 +56,10 @@ class _Waiter:
     """
     A call that waits for a free session.
 
-    The call with the earliest deadline is served first, so that an urgent call, such as the renewal
-    of a lock's lease, does not wait behind the others.
+    The call with the lowest *rank* is served first.
     """
 
+    rank: float
     deadline: float
     late_at: float
     """
@@ -93,7 +100,7 @@ class Pool:
     sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
     """All the sessions that :meth:`run` uses for requests, whether busy or idle."""
     waiters: deque[_Waiter] = field(default_factory=deque)
-    """The calls that wait for a session, in the order of their deadlines."""
+    """The calls that wait for a session, in the order of their ranks."""
     late_waiters: deque[_Waiter] = field(default_factory=deque)
     """The waiting calls that get a session only if no other call wants it."""
     deadlines: WeakKeyDictionary[ClientSession, float] = field(default_factory=WeakKeyDictionary)
@@ -147,14 +154,15 @@ class Pool:
         always uses the same session. That keeps its requests in order: once the servers have
         applied a request, they skip any older request from the same session that arrives late.
 
-        A call that *is urgent* may connect even if the budget is empty.
+        A call that *is urgent* may connect even if the budget is empty, and overtakes all others.
 
         Raises NotReachableError if it gets no session by the *deadline*.
         """
         notice_fork()
         with self.lock:
             session = self._take(deadline, may_connect=is_urgent or self._may_connect(deadline))
-        session = session or await self._wait_for_session(deadline)
+        session = session or await self._wait_for_session(deadline, is_urgent=is_urgent)
+        connected_at = self.seconds() if session.must_connect else None
         try:
             return await work(session, *arguments, deadline=deadline)
         except NotReachableError as error:
@@ -164,7 +172,7 @@ class Pool:
             # The session can be reused even after an exception. Its client name stays valid, no
             # matter how the last request ended (see ClientSession). And if a reply is still due on
             # its connection, the session drops that connection (see ClientSession.ask).
-            self._release(session)
+            self._release(session, connected_at)
 
     def _take(self, deadline: float, *, may_connect: bool) -> ClientSession | None:
         """Return a session for a call with this *deadline*, or None if the call must wait."""
@@ -190,15 +198,18 @@ class Pool:
         now = self.seconds()
         return all(other - now > 2 * (deadline - now) for other in self.deadlines.values())
 
-    async def _wait_for_session(self, deadline: float) -> ClientSession:
+    async def _wait_for_session(self, deadline: float, *, is_urgent: bool) -> ClientSession:
         with self.lock:
             if session := self._take(deadline, may_connect=self._may_connect(deadline)):
                 return session
             shell = next(iter(self.sessions)).shell
-            half_time = (self.seconds() + deadline) / 2
+            now = self.seconds()
+            yielding_seconds = min(YIELDING_PART * (deadline - now), YIELDING_SECONDS)
+            rank = -inf if is_urgent else now + yielding_seconds
+            half_time = (now + deadline) / 2
             late_at = max(half_time, deadline - LATE_SECONDS)
-            waiter = _Waiter(deadline, late_at, shell.new_event())
-            insort(self.waiters, waiter, key=attrgetter("deadline"))
+            waiter = _Waiter(rank, deadline, late_at, shell.new_event())
+            insort(self.waiters, waiter, key=attrgetter("rank"))
         try:
             if not self.is_closed:
                 await shell.wait(waiter.event, deadline - self.seconds())
@@ -225,10 +236,15 @@ class Pool:
             waiter.has_left = True
             return waiter.session
 
-    def _release(self, session: ClientSession) -> None:
+    def _release(self, session: ClientSession, connected_at: float | None = None) -> None:
         with self.lock:
             if session.server is not None:
                 earned = 1 / (ANSWERS_PER_CONNECTION * max(1, len(self.deadlines)))
+                if (
+                    connected_at is not None
+                    and self.seconds() - connected_at < QUICK_ANSWER_SECONDS
+                ):
+                    earned = QUICK_CONNECTION_CREDIT
                 self.budget = min(self.budget + earned, BUDGET_MAX)
                 self.connect_error = None
             self.deadlines.pop(session, None)
