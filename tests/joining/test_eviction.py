@@ -40,6 +40,18 @@ def test_a_cache_ends_just_below_its_size(client, bytes_max, least):
     assert least <= client.ask("DBSIZE") <= bytes_max // 200
 
 
+@pytest.mark.parametrize("limit, is_emptied", [(300_000, True), (500_000, False)])
+def test_a_cache_far_above_its_size_is_emptied_if_room_is_short(
+    client, monkeypatch, limit, is_emptied
+):
+    """Writers of small keys can outrun SCAN."""
+    monkeypatch.setattr("multipaxos.joining.eviction.ROUND_KEYS", 100)
+
+    evict(client, 50_000, lambda info: re.sub(r"maxmemory:\d+", f"maxmemory:{limit}", info))
+
+    assert (client.ask("DBSIZE") == 0) == is_emptied
+
+
 def test_nothing_is_evicted_if_the_server_cannot_tell_the_size(client):
     """It runs an older release."""
     with pytest.raises(ConfigError, match="do not report the size"):

@@ -31,12 +31,10 @@ POLL_SECONDS = 0.2
 TIMEOUT_SECONDS = 10.0
 WARNING_SECONDS = 30.0
 """How long eviction must fail before the log says so."""
-SCAN_COUNT = 5000
-"""The most keys that one round asks for."""
+ROUND_KEYS = 8000
+"""The most keys in one DEL. With far fewer, a crowd would write keys faster than we delete them."""
 SPARE_PART = 0.02
 """A round may delete this part of the keys beyond the excess, so that rounds are rare."""
-DELETE_COUNT = 500
-"""The most keys in one DEL. A long write would delay all others."""
 READ_BYTES = 2**16
 
 
@@ -46,7 +44,7 @@ def evict_some(call: Callable[..., Any], *, database: int, cursor: int, bytes_ma
 
     *call* runs a command in that database. Raises ConfigError if the server is too old.
     """
-    lines = call("INFO", "keyspace", "multipaxos").decode().splitlines()
+    lines = call("INFO", "keyspace", "memory", "multipaxos").decode().splitlines()
     fields = dict(line.split(":", 1) for line in lines if ":" in line)
     if f"db{database}" not in fields:
         return cursor
@@ -58,15 +56,21 @@ def evict_some(call: Callable[..., Any], *, database: int, cursor: int, bytes_ma
 
     key_count = int(fields[f"db{database}"].split(",")[0].removeprefix("keys="))
     excess_keys = key_count * (size - bytes_max) / size
-    # Only half of them, because the other replicas evict at the same time.
-    count = min(max(1, int(excess_keys / 2)), SCAN_COUNT)
+    # A busy server is slow to SCAN many small keys, and the other databases need room.
+    is_far_behind = size > 2 * bytes_max and excess_keys > ROUND_KEYS
+    is_half_full = int(fields["used_memory_dataset"]) > int(fields["maxmemory"]) / 2
+    if is_far_behind and is_half_full:
+        call("FLUSHDB")
+        return cursor
+
+    # Only half of the excess, because the other replicas evict at the same time.
+    count = min(ceil(excess_keys / 2 + SPARE_PART * key_count), ROUND_KEYS)
     next_cursor, keys = call("SCAN", cursor, "COUNT", count)
     # Earlier rounds have left the keys unevenly spread, so SCAN may return far too many.
-    enough = ceil(excess_keys + SPARE_PART * key_count)
-    if len(keys) > enough:
-        keys = Random(cursor).sample(keys, enough)
-    for start in range(0, len(keys), DELETE_COUNT):
-        call("DEL", *keys[start : start + DELETE_COUNT])
+    if len(keys) > count:
+        keys = Random(cursor).sample(keys, count)
+    if keys:
+        call("DEL", *keys)
     return int(next_cursor)
 
 
