@@ -57,6 +57,18 @@ def test_while_tcp_is_blocked_each_message_leaves_at_once_as_a_datagram(is_rejec
     assert server.refused == []
 
 
+def test_datagrams_go_on_until_a_connection_has_carried_data(monkeypatch):
+    """Some firewalls pass a handshake, and drop all that follows."""
+    server = Server()
+    connected(server)
+
+    for number, is_in_transit in enumerate([True, True, False, True], start=1):
+        monkeypatch.setattr(stream_sender, "is_in_transit", lambda _, it=is_in_transit: it)
+        server.messenger.send(from_a(accept(2000, number)))
+
+    assert len(server.reactor.written) == 2
+
+
 def test_a_connection_in_use_stays_open_and_an_idle_one_is_closed(monkeypatch):
     """Most messages bypass the queue, which would restart the idle timeout."""
     server = Server()

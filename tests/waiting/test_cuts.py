@@ -251,7 +251,9 @@ def test_status_names_two_servers_that_do_not_answer_each_other(cluster: Cluster
 
     cluster.blocked = {("C", "A")}
     cluster.run(NOTICE_SECONDS)
-    assert warnings() == ["A and C do not answer each other: check the network between them."]
+    assert warnings() == [
+        "A and C do not answer each other: check UDP and TCP between their peer ports."
+    ]
     cluster.blocked.clear()
     cluster.run(1.5)
     assert warnings() == []

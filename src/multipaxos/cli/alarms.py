@@ -159,7 +159,7 @@ def _broken_routes(found: Found) -> Iterator[str]:
     for one, other in combinations(gone, 2):
         if one in gone[other] and other in gone[one]:
             pair = f"{printable(one)} and {printable(other)}"
-            yield f"{pair} do not answer each other: check the network between them."
+            yield f"{pair} do not answer each other: check UDP and TCP between their peer ports."
 
 
 def _differing_users(found: Found) -> str:

@@ -2,8 +2,8 @@
 Exchanges messages with the other servers: by default, small ones over UDP and large ones over TCP.
 
 Some networks drop IP fragments, and others block TCP. So a message whose datagram would be
-fragmented goes by TCP, and while there is no connection, also as a datagram. The protocol tolerates
-duplicates.
+fragmented goes by TCP, and until a connection has carried data, also as a datagram. The protocol
+tolerates duplicates.
 
 Both transports use the host and port of the configured peer address. Servers probe each other with
 the message WhereAreYou, which is answered by IAmAt.

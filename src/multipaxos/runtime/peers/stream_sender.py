@@ -19,7 +19,7 @@ from twisted.internet.protocol import ClientFactory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
 
-from multipaxos.loop.reactor import Reactor, TcpTransport, Timeout, is_drained, send
+from multipaxos.loop.reactor import Reactor, TcpTransport, Timeout, is_drained, is_in_transit, send
 from multipaxos.runtime.peers.arrivals import Arrivals, Refusal
 from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX, header
 from multipaxos.runtime.peers.resolver import SocketAddress
@@ -145,18 +145,19 @@ class StreamSender:
 
     def offer(self, text: bytes, receiver: str, addresses: Sequence[SocketAddress]) -> bool:
         """
-        Send *text*, which would fit in a datagram; tell whether an open connection has taken it.
+        Send *text*, which would fit in a datagram; tell whether a working connection has taken it.
 
         If not, the caller must also send the datagram, because TCP may be blocked.
         """
         queues = self._queues.get((receiver, False), {})
         queue = queues.get(addresses[0])
         connection = queue.connection if queue and len(addresses) == 1 else None
-        if connection is not None and connection.send_at_once(text):
-            return True
-        message = Message(text=text, supersedes=False, is_duplicate=connection is None)
-        self.send(message, receiver, *addresses)
-        return connection is not None
+        if connection is None or not connection.carries_data():
+            self.send(Message(text=text, supersedes=False, is_duplicate=True), receiver, *addresses)
+            return False
+        if not connection.send_at_once(text):
+            self.send(Message(text=text, supersedes=False), receiver, *addresses)
+        return True
 
 
 class PeerQueue(ClientFactory):
@@ -315,8 +316,9 @@ class PeerQueue(ClientFactory):
         if connection is not self.connection:
             return  # We closed it ourselves.
         self.connection = None
-        for _ in connection.under_way:
-            self._refuse(Refusal.UNREACHABLE, f"a message to {self._peer} is lost: {reason}")
+        for message in connection.under_way:
+            if not message.is_duplicate:
+                self._refuse(Refusal.UNREACHABLE, f"a message to {self._peer} is lost: {reason}")
         if self.reactor.seconds() - self._connected_at < PROOF_SECONDS:
             self._pause(reason)
             return
@@ -353,6 +355,8 @@ class SendingConnection(Protocol):
         self._left = memoryview(b"")
         """The part of the last message in *under_way* that has not been written yet."""
         self._is_stalled = False
+        self._opened_at = queue.reactor.seconds()
+        self._carries_data = False
         self._has_sent_at_once = False
         """Whether :meth:`send_at_once` was used since the idle timeout last came due."""
         self._time_out = Timeout()
@@ -377,6 +381,14 @@ class SendingConnection(Protocol):
         self._time_out.cancel()
         stalled = f"for {STALL_SECONDS_MAX:g} seconds nothing more could be sent"
         self._queue.lose(self, stalled if self._is_stalled else reason.getErrorMessage())
+
+    def carries_data(self) -> bool:
+        """Tell whether data has reached the peer's host. A firewall may pass only the handshake."""
+        if not self._carries_data:
+            # A busy connection always has data in transit, but a dead one would not get this old.
+            age = self._queue.reactor.seconds() - self._opened_at
+            self._carries_data = not is_in_transit(self.tcp) or age > STALL_SECONDS_MAX
+        return self._carries_data
 
     def send_at_once(self, text: bytes) -> bool:
         """
