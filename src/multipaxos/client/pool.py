@@ -209,7 +209,7 @@ class Pool:
             half_time = (now + deadline) / 2
             late_at = max(half_time, deadline - LATE_SECONDS)
             waiter = _Waiter(rank, deadline, late_at, shell.new_event())
-            insort(self.waiters, waiter, key=attrgetter("rank"))
+            insort(self.waiters, waiter, key=attrgetter("rank", "deadline"))
         try:
             if not self.is_closed:
                 await shell.wait(waiter.event, deadline - self.seconds())
