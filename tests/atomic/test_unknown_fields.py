@@ -157,6 +157,7 @@ def test_fields_move_with_their_objects_to_other_keys(store: Value, orders: Any)
     "change",
     [
         lambda lines: lines.__setitem__(0, Line("chair")),
+        lambda lines: lines.__setitem__(slice(None), deepcopy(lines)),
         lambda lines: lines.__setitem__(slice(None), deepcopy(lines[::-1])),
         lambda lines: lines.__setitem__(0, replace(lines[0])),
         lambda lines: lines.append(replace(lines.pop(0), count=5)),
