@@ -197,3 +197,19 @@ def test_a_burst_soon_gets_more_connections_to_a_distant_idle_cluster():
         assert now() < 11 * 0.04
 
     run(main())
+
+
+def test_calls_with_short_timeouts_overtake_a_backlog_of_any_age():
+    """The backlog takes ten seconds."""
+
+    async def main():
+        store = SlowCluster().store()
+        backlog = asyncio.gather(*(store.set("k", "v", timeout_seconds=60) for _ in range(1000)))
+        await asyncio.sleep(3)
+
+        values = await asyncio.gather(*(store.get("k", timeout_seconds=2) for _ in range(5)))
+
+        assert values == ["v"] * 5
+        await backlog
+
+    run(main())

@@ -7,21 +7,18 @@ A *session* (:class:`ClientSession`) has one connection, and makes one request a
 A TLS handshake costs a server more than a write, and a request that times out loses its connection.
 If every call could connect, a slow server would get nothing but handshakes, and never recover. So
 a pool has a *budget* for new connections: a token bucket, which answered requests fill. While it
-is empty, calls share the connections that exist.
+is empty, calls queue for the connections that exist.
 """
 
 import threading
-from bisect import insort
-from collections import deque
 from collections.abc import Awaitable, Callable
 from copy import copy
 from dataclasses import dataclass, field
-from math import inf
-from operator import attrgetter
 from random import Random
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
+from multipaxos.client.call_queue import CallQueue, Waiter
 from multipaxos.client.errors import ClientError, ClosedError, NotReachableError
 from multipaxos.client.master_route import MasterRoute
 from multipaxos.client.servers import QUICK_ANSWER_SECONDS, Servers
@@ -43,35 +40,6 @@ ANSWERS_PER_CONNECTION = 10
 """A pool earns a connection once each busy session has had this many answers, much as in TCP."""
 QUICK_CONNECTION_CREDIT = 2
 """What a pool earns if a call was quick although it had to connect: handshakes are cheap then."""
-YIELDING_PART = 0.1
-"""For this part of its time, a waiting call can be overtaken by calls that have less time."""
-YIELDING_SECONDS = 1.0
-"""The longest such time. Without a limit, a crowd with short timeouts would starve other calls."""
-LATE_SECONDS = 2.5
-"""A waiting call is late once it has less time left than this, and less than half of its time."""
-
-
-@dataclass(slots=True)
-class _Waiter:
-    """
-    A call that waits for a free session.
-
-    The call with the lowest *rank* is served first.
-    """
-
-    rank: float
-    deadline: float
-    late_at: float
-    """
-    From this time on, it opens no connection, and other calls overtake it.
-
-    Otherwise each call of a long queue would be sent just before its timeout, and none answered.
-    """
-    event: Any
-    """An event that is set when the call has been given a session, or the pool is closed."""
-    session: ClientSession | None = None
-    has_left: bool = False
-    """Whether the call has stopped waiting."""
 
 
 @dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
@@ -99,10 +67,7 @@ class Pool:
     seconds: Callable[[], float] = boot_seconds
     sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
     """All the sessions that :meth:`run` uses for requests, whether busy or idle."""
-    waiters: deque[_Waiter] = field(default_factory=deque)
-    """The calls that wait for a session, in the order of their ranks."""
-    late_waiters: deque[_Waiter] = field(default_factory=deque)
-    """The waiting calls that get a session only if no other call wants it."""
+    waiters: CallQueue = field(default_factory=CallQueue)
     deadlines: WeakKeyDictionary[ClientSession, float] = field(default_factory=WeakKeyDictionary)
     """The deadline of each busy session."""
     budget: float = BUDGET_MAX
@@ -135,8 +100,7 @@ class Pool:
         """
         self.lock = threading.RLock()
         self.sessions = WeakSet(self.idle)
-        self.waiters = deque()
-        self.late_waiters = deque()
+        self.waiters = CallQueue()
         self.deadlines = WeakKeyDictionary()
         self.budget = BUDGET_MAX
 
@@ -154,25 +118,27 @@ class Pool:
         always uses the same session. That keeps its requests in order: once the servers have
         applied a request, they skip any older request from the same session that arrives late.
 
-        A call that *is urgent* may connect even if the budget is empty, and overtakes all others.
+        A call that *is urgent* may connect even if the budget is empty.
 
         Raises NotReachableError if it gets no session by the *deadline*.
         """
         notice_fork()
         with self.lock:
             session = self._take(deadline, may_connect=is_urgent or self._may_connect(deadline))
-        session = session or await self._wait_for_session(deadline, is_urgent=is_urgent)
-        connected_at = self.seconds() if session.must_connect else None
+        session = session or await self._wait_for_session(deadline)
+        must_connect = session.must_connect
+        began_at = self.seconds()
         try:
             return await work(session, *arguments, deadline=deadline)
         except NotReachableError as error:
             self.connect_error = copy(error)  # Without the traceback, which refers to the call.
             raise
         finally:
+            was_quick = self.seconds() - began_at < QUICK_ANSWER_SECONDS
             # The session can be reused even after an exception. Its client name stays valid, no
             # matter how the last request ended (see ClientSession). And if a reply is still due on
             # its connection, the session drops that connection (see ClientSession.ask).
-            self._release(session, connected_at)
+            self._release(session, has_connected_quickly=must_connect and was_quick)
 
     def _take(self, deadline: float, *, may_connect: bool) -> ClientSession | None:
         """Return a session for a call with this *deadline*, or None if the call must wait."""
@@ -198,18 +164,12 @@ class Pool:
         now = self.seconds()
         return all(other - now > 2 * (deadline - now) for other in self.deadlines.values())
 
-    async def _wait_for_session(self, deadline: float, *, is_urgent: bool) -> ClientSession:
+    async def _wait_for_session(self, deadline: float) -> ClientSession:
         with self.lock:
             if session := self._take(deadline, may_connect=self._may_connect(deadline)):
                 return session
             shell = next(iter(self.sessions)).shell
-            now = self.seconds()
-            yielding_seconds = min(YIELDING_PART * (deadline - now), YIELDING_SECONDS)
-            rank = -inf if is_urgent else now + yielding_seconds
-            half_time = (now + deadline) / 2
-            late_at = max(half_time, deadline - LATE_SECONDS)
-            waiter = _Waiter(rank, deadline, late_at, shell.new_event())
-            insort(self.waiters, waiter, key=attrgetter("rank", "deadline"))
+            waiter = self.waiters.add(shell.new_event(), now=self.seconds(), deadline=deadline)
         try:
             if not self.is_closed:
                 await shell.wait(waiter.event, deadline - self.seconds())
@@ -231,20 +191,19 @@ class Pool:
             reason = f"all {SESSIONS_MAX} connections of this client were busy with other calls"
         return NotReachableError("; ".join(filter(None, (self.servers.explain(), reason))))
 
-    def _leave(self, waiter: _Waiter) -> ClientSession | None:
+    def _leave(self, waiter: Waiter) -> ClientSession | None:
         with self.lock:
-            waiter.has_left = True
+            if waiter.session is None:
+                self.waiters.remove(waiter)
             return waiter.session
 
-    def _release(self, session: ClientSession, connected_at: float | None = None) -> None:
+    def _release(self, session: ClientSession, *, has_connected_quickly: bool = False) -> None:
         with self.lock:
             if session.server is not None:
-                earned = 1 / (ANSWERS_PER_CONNECTION * max(1, len(self.deadlines)))
-                if (
-                    connected_at is not None
-                    and self.seconds() - connected_at < QUICK_ANSWER_SECONDS
-                ):
-                    earned = QUICK_CONNECTION_CREDIT
+                if has_connected_quickly:
+                    earned: float = QUICK_CONNECTION_CREDIT
+                else:
+                    earned = 1 / (ANSWERS_PER_CONNECTION * max(1, len(self.deadlines)))
                 self.budget = min(self.budget + earned, BUDGET_MAX)
                 self.connect_error = None
             self.deadlines.pop(session, None)
@@ -252,19 +211,14 @@ class Pool:
             self._serve_waiters()
 
     def _serve_waiters(self) -> None:
-        while self.waiters and self.seconds() > self.waiters[0].late_at:
-            self.late_waiters.append(self.waiters.popleft())
-        for queue in (self.waiters, self.late_waiters):
-            while queue and (queue[0].has_left or self._serve(queue[0])):
-                queue.popleft()
-
-    def _serve(self, waiter: _Waiter) -> bool:
-        """Give *waiter* a session, if there is one for it; return whether there was."""
-        may_connect = self.seconds() <= waiter.late_at and self._may_connect(waiter.deadline)
-        waiter.session = self._take(waiter.deadline, may_connect=may_connect)
-        if waiter.session is not None:
+        while waiter := self.waiters.peek(self.seconds()):
+            is_late = self.seconds() > waiter.late_at
+            may_connect = not is_late and self._may_connect(waiter.deadline)
+            waiter.session = self._take(waiter.deadline, may_connect=may_connect)
+            if waiter.session is None:
+                return
+            self.waiters.remove(waiter)
             waiter.event.set()
-        return waiter.session is not None
 
     def make(self) -> ClientSession:
         """Return a new session that is closed when this pool is."""
@@ -314,8 +268,7 @@ class Pool:
         with self.lock:
             self.is_closed = True
             shells = tuple(self.shells)
-            for queue in (self.waiters, self.late_waiters):
-                while queue:
-                    queue.pop().event.set()
+            for waiter in self.waiters:
+                waiter.event.set()
         for shell in shells:
             shell.close()
