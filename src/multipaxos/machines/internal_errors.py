@@ -12,6 +12,7 @@ of behaviour.
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from copy import copy
 
 from multipaxos.machines.keyspace.work import AbandonedError, TooCostlyError
 from multipaxos.machines.state_machine import Failure
@@ -38,8 +39,12 @@ def contain(error: Exception) -> Failure:
     Three exceptions are not handled, but raised again. MemoryError halts the server. TooCostlyError
     and AbandonedError are not bugs: a server raises them to interrupt a command on purpose.
     """
-    if isinstance(error, MemoryError | TooCostlyError | AbandonedError):
+    if isinstance(error, MemoryError):
         raise error
+    if isinstance(error, TooCostlyError | AbandonedError):
+        # This frame refers to the original, which would form a cycle with its traceback. That
+        # cycle would keep the callers' state in memory until the next garbage collection.
+        raise copy(error)
     for observer in tuple(observers):
         observer(error)
     return INTERNAL_ERROR
