@@ -10,16 +10,18 @@ from tests.runtime.test_stream import accept, read
 from multipaxos.configuration.cluster_key import NO_KEY
 from multipaxos.runtime.codec import encode_envelope
 from multipaxos.runtime.peers import stream_sender
+from multipaxos.runtime.peers.frames import CONFIRMATION, header
 from multipaxos.runtime.peers.stream_sender import IDLE_SECONDS_MAX
 
 IPV6_AND_UDP_HEADER_BYTES = 48
 
 
-def connected(server):
+def connected(server, answer=CONFIRMATION):
     """Return the connection that a first message opens."""
     server.messenger.send(from_a(accept(2000)))
     connection = server.attempt.succeed()
     assert len(read(connection.drain())) == 1
+    connection.arrive(answer)
     server.reactor.written.clear()
     return connection
 
@@ -57,16 +59,34 @@ def test_while_tcp_is_blocked_each_message_leaves_at_once_as_a_datagram(is_rejec
     assert server.refused == []
 
 
-def test_datagrams_go_on_until_a_connection_has_carried_data(monkeypatch):
-    """Some firewalls pass a handshake, and drop all that follows."""
+@pytest.mark.parametrize("answer", [b"", b"HTTP/1.1 400 Bad Request"])
+def test_datagrams_go_on_until_the_peer_has_confirmed_a_connection(answer):
+    """A firewall or a proxy may accept a connection, and pass nothing on."""
     server = Server()
-    connected(server)
+    connection = connected(server, answer)
 
-    for number, is_in_transit in enumerate([True, True, False, True], start=1):
-        monkeypatch.setattr(stream_sender, "is_in_transit", lambda _, it=is_in_transit: it)
+    for number in range(1, 21):
         server.messenger.send(from_a(accept(2000, number)))
+        assert len(read(connection.drain())) == 1
+        server.reactor.advance(1)
+    connection.arrive(CONFIRMATION)
+    server.messenger.send(from_a(accept(2000, 21)))
 
-    assert len(server.reactor.written) == 2
+    assert len(server.reactor.written) == 20
+
+
+@pytest.mark.parametrize("host, answer", [("127.0.0.1", CONFIRMATION), ("127.0.0.6", b"")])
+def test_the_first_whole_message_from_the_host_of_a_peer_is_confirmed(host, answer):
+    """A service mesh changes the source address, so the messages that it passes on are refused."""
+    connection = Server().port.connect(host)
+    message = encode_envelope(to_a())
+
+    connection.arrive(header(message))
+    assert connection.value() == b""
+    connection.arrive(message)
+    connection.arrive(header(message) + message)
+
+    assert connection.value() == answer
 
 
 def test_a_connection_in_use_stays_open_and_an_idle_one_is_closed(monkeypatch):

@@ -16,6 +16,14 @@ DATAGRAM_BYTES_MAX = 65_507
 """The largest UDP payload over IPv4: 65,535 bytes minus the IP (20) and UDP (8) headers."""
 UNFRAGMENTED_BYTES = 1232
 """The largest UDP payload that an MTU of 1280 carries whole, after the IPv6 and UDP headers."""
+
+CONFIRMATION = b"\x06"
+"""
+The only byte that a receiver sends on a connection, after the first message from a peer's host.
+
+An open connection proves nothing, because a firewall or a proxy may pass only the handshake.
+"""
+
 MESSAGE_BYTES_MAX = 96 * 2**20
 """
 The maximum size of a message in bytes, before encryption.

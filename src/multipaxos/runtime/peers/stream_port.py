@@ -9,7 +9,12 @@ from typing_extensions import override
 from multipaxos.loop.reactor import Reactor, TcpTransport, Timeout
 from multipaxos.runtime.codec import MalformedDatagramError
 from multipaxos.runtime.peers.arrivals import Arrivals, Arrived, Refusal
-from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, FRAME_BYTES_MAX, FrameReader
+from multipaxos.runtime.peers.frames import (
+    CONFIRMATION,
+    DATAGRAM_BYTES_MAX,
+    FRAME_BYTES_MAX,
+    FrameReader,
+)
 from multipaxos.runtime.peers.resolver import SocketAddress
 
 CONNECTIONS_MAX = 64
@@ -28,7 +33,7 @@ READ_BYTES = 2 * 2**20
 
 class StreamPort(Factory):
     """
-    Accepts connections on which peers send to this server. Nothing is sent back on them.
+    Accepts connections on which peers send to this server.
 
     The number of connections is limited, because each one may buffer a partial message. Unknown
     hosts may open only a few connections, and may send only short messages.
@@ -86,6 +91,7 @@ class StreamConnection(Protocol):
         self._reader = FrameReader()
         self._time_out = Timeout()
         self._heard_at = reactor.seconds()
+        self._has_confirmed = False
 
     @property
     def is_stranger(self) -> bool:
@@ -117,6 +123,9 @@ class StreamConnection(Protocol):
             arrivals.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", self._source)
             self.abort()
         else:
+            if arrived and not self._has_confirmed and not self.is_stranger:
+                self._has_confirmed = True
+                cast("TcpTransport", self.transport).write(CONFIRMATION)
             arrivals.receive(arrived, by_stream=True)
             if self._reader.buffered_bytes > DATAGRAM_BYTES_MAX and self.is_stranger:
                 reason = "a long message from an address that no other server of this cluster has"

@@ -19,9 +19,14 @@ from twisted.internet.protocol import ClientFactory, Protocol, connectionDone
 from twisted.python.failure import Failure
 from typing_extensions import override
 
-from multipaxos.loop.reactor import Reactor, TcpTransport, Timeout, is_drained, is_in_transit, send
+from multipaxos.loop.reactor import Reactor, TcpTransport, Timeout, is_drained, send
 from multipaxos.runtime.peers.arrivals import Arrivals, Refusal
-from multipaxos.runtime.peers.frames import DATAGRAM_BYTES_MAX, MESSAGE_BYTES_MAX, header
+from multipaxos.runtime.peers.frames import (
+    CONFIRMATION,
+    DATAGRAM_BYTES_MAX,
+    MESSAGE_BYTES_MAX,
+    header,
+)
 from multipaxos.runtime.peers.resolver import SocketAddress
 from multipaxos.runtime.peers.seals import Seals
 
@@ -152,7 +157,7 @@ class StreamSender:
         queues = self._queues.get((receiver, False), {})
         queue = queues.get(addresses[0])
         connection = queue.connection if queue and len(addresses) == 1 else None
-        if connection is None or not connection.carries_data():
+        if connection is None or not connection.is_confirmed:
             self.send(Message(text=text, supersedes=False, is_duplicate=True), receiver, *addresses)
             return False
         if not connection.send_at_once(text):
@@ -341,7 +346,7 @@ class PeerQueue(ClientFactory):
 
 class SendingConnection(Protocol):
     """
-    A send-only connection.
+    A connection that carries messages to a peer.
 
     This is a Twisted pull producer: the transport asks for the next chunk of data only when its
     buffer is empty. That keeps the buffer small: it never holds more than two chunks.
@@ -355,8 +360,8 @@ class SendingConnection(Protocol):
         self._left = memoryview(b"")
         """The part of the last message in *under_way* that has not been written yet."""
         self._is_stalled = False
-        self._opened_at = queue.reactor.seconds()
-        self._carries_data = False
+        self.is_confirmed = False
+        """Whether a message has reached the peer. Releases before 0.12.0 never confirm that."""
         self._has_sent_at_once = False
         """Whether :meth:`send_at_once` was used since the idle timeout last came due."""
         self._time_out = Timeout()
@@ -382,13 +387,11 @@ class SendingConnection(Protocol):
         stalled = f"for {STALL_SECONDS_MAX:g} seconds nothing more could be sent"
         self._queue.lose(self, stalled if self._is_stalled else reason.getErrorMessage())
 
-    def carries_data(self) -> bool:
-        """Tell whether data has reached the peer's host. A firewall may pass only the handshake."""
-        if not self._carries_data:
-            # A busy connection always has data in transit, but a dead one would not get this old.
-            age = self._queue.reactor.seconds() - self._opened_at
-            self._carries_data = not is_in_transit(self.tcp) or age > STALL_SECONDS_MAX
-        return self._carries_data
+    @override
+    def dataReceived(self, data: bytes) -> None:
+        """Note the peer's confirmation. Anything else comes from a proxy in between."""
+        if data == CONFIRMATION:
+            self.is_confirmed = True
 
     def send_at_once(self, text: bytes) -> bool:
         """
