@@ -192,7 +192,7 @@ def test_a_user_of_join_is_advised_no_option_of_a_server(config: Path, tmp_path:
     refused = restore(config, backup, "B").output
     unlisted = CliRunner().invoke(main, ["members", "add", "D", "--config", str(config)]).output
 
-    assert "without MULTIPAXOS_STOPPED" in given
+    assert "B with the directory" in given
     assert "with MULTIPAXOS_STATE_DIR" in refused
     assert "deploy a list" in unlisted
     assert "--state-dir" not in given + refused

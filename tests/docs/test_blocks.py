@@ -145,7 +145,7 @@ def check_service(block: Block, _directory: Path) -> None:
 
 
 def check_procedure(block: Block, _directory: Path) -> None:
-    """Check the syntax, and our commands in the containers; tools/containers types it all."""
+    """Check the syntax, and our commands in it; tools/containers or tools/hosts types it all."""
     if bash := shutil.which("bash"):
         pasted = re.sub(r"(?m)^\$ ", "", block.text)
         subprocess.run([bash, "-n", "-c", pasted], check=True)
@@ -257,6 +257,7 @@ CHECKS: dict[str, Callable[[Block, Path], None]] = {
     "console join": check_shown,  # tests/live/test_join_guide.py runs it.
     "console compose": check_procedure,
     "console kubernetes": check_procedure,
+    "console systemd": check_procedure,
     "console shell": check_elsewhere,
 }
 """Whatever is not in here must not be in a document."""

@@ -9,12 +9,13 @@ import time
 from itertools import product
 from pathlib import Path
 
-from tools.containers.manual import DEPLOY, DJANGO, blocks, files_in
+from tools.containers.manual import DEPLOY, DJANGO, blocks, commands, files_in
 from tools.hosts.machines import CHECKOUT, Machine, run, wait_for
 from tools.hosts.operator import Operator, tell
 
 WEB = "hall-web"
 WORKER = "hall-worker"
+CHANGE = "a change of the settings"
 BOTH = f"{WEB} {WORKER}"
 LIBRARIES = ("django", "gunicorn", "celery", "redis")
 TASKS_PER_STOP = 24
@@ -39,7 +40,7 @@ def play_units(you: Operator) -> None:
     hosts = [you.hosts[name] for name in "ABC"]
     _deploy(hosts)
     host, front, _ = hosts
-    stops = (f"stop {WORKER}", f"restart {WORKER}", f"stop {WEB}", f"stop {BOTH}", "reboot")
+    stops = (f"stop {WORKER}", f"restart {WORKER}", f"stop {WEB}", f"stop {BOTH}", "reboot", CHANGE)
     for owner, stop in product((WORKER, WEB), stops):
         seats = _stop_during_tasks(host, front, owner=owner, stop=stop)
         wait_for("all tasks to run", lambda: seats <= _tickets(host))  # noqa: B023 - called at once
@@ -66,6 +67,7 @@ def _deploy(hosts: list[Machine]) -> None:
     run(*pip, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", wheels, CHECKOUT)
     peers = ",".join(host.address for host in hosts)
     variables = f"MULTIPAXOS_PEERS={peers}\nMULTIPAXOS_SECRET={secrets.token_hex(32)}\n"
+    variables += "MULTIPAXOS_STATE_DIR=/var/lib/hall/multipaxos\n"
     for host in hosts:
         _install(host, wheels, variables)
     for host in hosts:
@@ -114,6 +116,11 @@ def _stop_during_tasks(host: Machine, front: Machine, *, owner: str, stop: str) 
         before = _type(host, ask)
         host.shell("systemctl reboot")
         wait_for("the reboot", lambda: host.shell(ask).stdout not in ("", before))
+    elif stop == CHANGE:
+        lease_seconds = 2 if owner == WORKER else 1
+        _type(host, f"echo MULTIPAXOS_SETTINGS=lease_seconds={lease_seconds} >>/etc/hall.env")
+        for command in commands(DEPLOY, "With systemd", "systemd"):
+            _type(host, command)
     else:
         _type(host, f"systemctl {stop}; systemctl start {BOTH}")
     return seats

@@ -129,8 +129,8 @@ def _how_to_start(config: Config, uid: str, directory: Path, header: Header) -> 
     servers = ", ".join(config.servers)
     if config.cluster == JOINED:
         return (
-            f"Now start all voters ({servers}) without MULTIPAXOS_STOPPED: {uid} with the "
-            f"directory {directory}, the others without state."
+            f"Now start all voters ({servers}): {uid} with the directory {directory}, "
+            "the others without state."
         )
     return (
         f"Now start all servers of cluster {config.cluster} ({servers}) with the backup's state "
