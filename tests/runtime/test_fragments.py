@@ -76,9 +76,10 @@ def test_datagrams_go_on_until_the_peer_has_confirmed_a_connection(answer):
 
 
 @pytest.mark.parametrize("host, answer", [("127.0.0.1", CONFIRMATION), ("127.0.0.6", b"")])
-def test_the_first_whole_message_from_the_host_of_a_peer_is_confirmed(host, answer):
+def test_whole_messages_from_the_host_of_a_peer_are_confirmed_at_intervals(host, answer):
     """A service mesh changes the source address, so the messages that it passes on are refused."""
-    connection = Server().port.connect(host)
+    server = Server()
+    connection = server.port.connect(host)
     message = encode_envelope(to_a())
 
     connection.arrive(header(message))
@@ -87,6 +88,20 @@ def test_the_first_whole_message_from_the_host_of_a_peer_is_confirmed(host, answ
     connection.arrive(header(message) + message)
 
     assert connection.value() == answer
+    server.reactor.advance(1)
+    connection.arrive(header(message) + message)
+    assert connection.value() == 2 * answer
+
+
+def test_datagrams_resume_when_the_confirmations_end():
+    """A proxy that has lost the peer still acknowledges data."""
+    server = Server()
+    connected(server)
+
+    server.reactor.advance(stream_sender.FALLBACK_SECONDS)
+    server.messenger.send(from_a(accept(2000, 2)))
+
+    assert len(server.reactor.written) == 1
 
 
 def test_a_connection_in_use_stays_open_and_an_idle_one_is_closed(monkeypatch):
@@ -97,6 +112,7 @@ def test_a_connection_in_use_stays_open_and_an_idle_one_is_closed(monkeypatch):
     envelopes = [from_a(accept(2000, number)) for number in range(1, 9)]
 
     for envelope in envelopes:
+        connection.arrive(CONFIRMATION)
         server.messenger.send(envelope)
         server.reactor.advance(IDLE_SECONDS_MAX / 2)
 

@@ -19,7 +19,7 @@ UNFRAGMENTED_BYTES = 1232
 
 CONFIRMATION = b"\x06"
 """
-The only byte that a receiver sends on a connection, after the first message from a peer's host.
+The only byte that a receiver sends on a connection, while messages arrive from a peer's host.
 
 An open connection proves nothing, because a firewall or a proxy may pass only the handshake.
 """

@@ -26,6 +26,8 @@ server's knowledge.
 """
 SILENCE_SECONDS_MAX = 300.0
 """The idle timeout of a connection."""
+CONFIRM_SECONDS = 0.5
+"""The shortest interval between two confirmations on a connection."""
 
 READ_BYTES = 2 * 2**20
 """How much of a long message is read at a time. Twisted's default of 64 KiB is too slow."""
@@ -91,7 +93,7 @@ class StreamConnection(Protocol):
         self._reader = FrameReader()
         self._time_out = Timeout()
         self._heard_at = reactor.seconds()
-        self._has_confirmed = False
+        self._confirm_at = self._heard_at
 
     @property
     def is_stranger(self) -> bool:
@@ -123,8 +125,8 @@ class StreamConnection(Protocol):
             arrivals.refuse(Refusal.MALFORMED, f"malformed datagram: {error}", self._source)
             self.abort()
         else:
-            if arrived and not self._has_confirmed and not self.is_stranger:
-                self._has_confirmed = True
+            if arrived and self._heard_at >= self._confirm_at and not self.is_stranger:
+                self._confirm_at = self._heard_at + CONFIRM_SECONDS
                 cast("TcpTransport", self.transport).write(CONFIRMATION)
             arrivals.receive(arrived, by_stream=True)
             if self._reader.buffered_bytes > DATAGRAM_BYTES_MAX and self.is_stranger:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from random import Random
 from typing import Any, cast
 
@@ -64,9 +65,10 @@ STALL_SECONDS_MAX = 10.0
 """A connection that makes no progress for this long is aborted."""
 FALLBACK_SECONDS = 2.0
 """
-If datagrams can replace a connection, it is dropped once its data stays unacknowledged this long.
+Datagrams resume this long after a connection's last confirmation.
 
-Otherwise messages would still wait for TCP's backoff after a partition has healed.
+The connection is also dropped if its data stays unacknowledged this long. Otherwise messages would
+still wait for TCP's backoff after a partition has healed.
 """
 CHUNK_BYTES = 128 * 1024
 
@@ -360,8 +362,7 @@ class SendingConnection(Protocol):
         self._left = memoryview(b"")
         """The part of the last message in *under_way* that has not been written yet."""
         self._is_stalled = False
-        self.is_confirmed = False
-        """Whether a message has reached the peer. Releases before 0.12.0 never confirm that."""
+        self._confirmed_at = -inf
         self._has_sent_at_once = False
         """Whether :meth:`send_at_once` was used since the idle timeout last came due."""
         self._time_out = Timeout()
@@ -390,8 +391,13 @@ class SendingConnection(Protocol):
     @override
     def dataReceived(self, data: bytes) -> None:
         """Note the peer's confirmation. Anything else comes from a proxy in between."""
-        if data == CONFIRMATION:
-            self.is_confirmed = True
+        if data.startswith(CONFIRMATION):
+            self._confirmed_at = self._queue.reactor.seconds()
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether a recent message has reached the peer. Releases before 0.12.0 never say so."""
+        return self._queue.reactor.seconds() - self._confirmed_at < FALLBACK_SECONDS
 
     def send_at_once(self, text: bytes) -> bool:
         """
