@@ -98,17 +98,12 @@ def _install(host: Machine, wheels: Path, variables: str) -> None:
 
 def _stop_during_tasks(host: Machine, front: Machine, *, owner: str, stop: str) -> set[str]:
     """Book seats at *front*, and *stop* the busy *host*, whose unit *owner* runs the server."""
-
-    def background_processes(units: str) -> int:
-        listed = host.shell(f"systemctl status --full --lines=0 {units}").stdout
-        return listed.count("joining.background")
-
     _type(host, f"systemctl stop {BOTH}")
     seats = {secrets.token_hex(4) for _ in range(TASKS_PER_STOP)}
     _type(front, _booking(seats))
-    wait_for("the end of the server and the proxy", lambda: not background_processes(BOTH))
+    wait_for("the end of the server and the proxy", lambda: not _background_pids(host, BOTH))
     _type(host, f"systemctl start {owner}")
-    wait_for("a server and a proxy", lambda: background_processes(owner) > 1)
+    wait_for("a server and a proxy", lambda: len(_background_pids(host, owner)) > 1)
     _type(host, f"systemctl start {BOTH}")
     wait_for("the first task", lambda: seats & _tickets(host))
     if stop == "reboot":
@@ -117,13 +112,27 @@ def _stop_during_tasks(host: Machine, front: Machine, *, owner: str, stop: str) 
         host.shell("systemctl reboot")
         wait_for("the reboot", lambda: host.shell(ask).stdout not in ("", before))
     elif stop == CHANGE:
-        lease_seconds = 2 if owner == WORKER else 1
-        _type(host, f"echo MULTIPAXOS_SETTINGS=lease_seconds={lease_seconds} >>/etc/hall.env")
-        for command in commands(DEPLOY, "With systemd", "systemd"):
-            _type(host, command)
+        _change_settings(host, lease_seconds=2 if owner == WORKER else 1)
     else:
         _type(host, f"systemctl {stop}; systemctl start {BOTH}")
     return seats
+
+
+def _change_settings(host: Machine, *, lease_seconds: int) -> None:
+    old_pids = _background_pids(host, BOTH)
+    _type(host, f"echo MULTIPAXOS_SETTINGS=lease_seconds={lease_seconds} >>/etc/hall.env")
+    *stopping, start, await_ready = commands(DEPLOY, "With systemd", "systemd")
+    for command in stopping:
+        _type(host, command)
+    if old_pids & _background_pids(host, BOTH):
+        sys.exit("The guide's commands have not waited for the old server and proxy.")
+    _type(host, start)
+    _type(host, await_ready)
+
+
+def _background_pids(host: Machine, units: str) -> set[str]:
+    listed = host.shell(f"systemctl status --full --lines=0 {units}").stdout
+    return {*re.findall(r"(\d+) .*joining\.background", listed)}
 
 
 def _booking(seats: set[str]) -> str:
