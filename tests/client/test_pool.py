@@ -73,7 +73,6 @@ def test_the_earliest_deadline_goes_first_and_a_cancelled_call_takes_nothing() -
 
         done, holders = await occupy(value)
         now = int(pool_of(value).seconds())
-        pool_of(value).seconds = lambda: now  # The calls arrive together.
         calls = {
             seconds: asyncio.create_task(pool_of(value).run(note, deadline=now + seconds))
             for seconds in (400, 300, 100, 200)

@@ -341,7 +341,6 @@ INTERNAL = frozenset(
         "ADDRESS_LENGTH_MAX",
         "BEHIND_SECONDS_MAX",
         "BACKOFF_SHARE_MAX",
-        "BUDGET_MAX",
         "SLOW_SHARE_MAX",
         "HOLD_UP_SECONDS_MAX",
         "SCHEDULE_RECORD_CHARACTERS_MAX",

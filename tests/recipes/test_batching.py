@@ -37,8 +37,6 @@ def test_a_renewal_passes_a_thousand_calls_that_hang() -> None:
     async def main(cluster: SocketCluster, store: Any) -> None:
         server, held = cluster.servers[A], AsyncLock(store, key="held", lease_seconds=1000)
         await held.acquire()
-        # The crowd also uses up the budget for connections.
-        store._pool.budget = CALLS_MAX - 1  # noqa: SLF001
         server.plans += [HANG] * CALLS_MAX
         locks = [AsyncLock(store, key=str(number)) for number in range(1000)]
         crowd = [asyncio.create_task(lock.acquire(timeout_seconds=150)) for lock in locks]

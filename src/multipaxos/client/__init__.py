@@ -19,7 +19,7 @@ Reading order:
 2. The core, which makes the decisions but does no I/O: ``session``, ``request_state``,
    ``servers``, ``watching`` and ``reconfiguration``.
 3. The I/O layer, ``shell``, and its two implementations: ``blocking`` and ``asynchronous``.
-4. Support for many concurrent callers: ``pool``, ``call_queue``, ``coalescing`` and ``streams``.
+4. Support for many concurrent callers: ``pool``, ``coalescing`` and ``streams``.
 5. Typed dicts and atomic functions: ``mapping``, ``codecs`` and ``atomic``.
 
 The module ``client`` has a simpler client without retries, which the command line uses.

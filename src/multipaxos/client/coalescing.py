@@ -31,7 +31,6 @@ from multipaxos.machines.pipelines import (
     PIPELINE_CHARACTERS_MAX,
     PIPELINE_COMMANDS_MAX,
     TOGETHER,
-    TRANSACTION,
 )
 from multipaxos.machines.state_machine import Command
 from multipaxos.machines.texts import escapes, value_of
@@ -179,10 +178,7 @@ class Coalescer(ABC, Generic[C]):
 
     def execute_alone(self, command: Command, deadline: float) -> Awaitable[Outcome]:
         """Send *command* in a request of its own."""
-        is_urgent = renews_lease(command)
-        return self._pool.run(
-            ClientSession.execute, command, deadline=deadline, is_urgent=is_urgent
-        )
+        return self._pool.run(ClientSession.execute, command, deadline=deadline)
 
     @abstractmethod
     async def _wait(self, group: Group[C], caller: C) -> Answer:
@@ -196,14 +192,6 @@ class Coalescer(ABC, Generic[C]):
         *callers* are the calls that the request carried. Any that are still unanswered are told
         that their outcome is unknown (the answer ENDED).
         """
-
-
-def renews_lease(command: Command) -> bool:
-    """Tell whether *command* is a recipe's renewal, which must not wait for other calls."""
-    match command[-4:]:
-        case ("PEXPIRE", _, _, "GT"):
-            return command[0] == TRANSACTION
-    return False
 
 
 def can_share(command: Command) -> bool:

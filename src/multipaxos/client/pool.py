@@ -3,25 +3,19 @@ A pool of sessions, which lets one client have many requests in flight.
 
 A *session* (:class:`ClientSession`) has one connection, and makes one request at a time. Its
 *shell* is the object that does its I/O.
-
-A TLS handshake costs a server more than a write, and a request that times out loses its connection.
-If every call could connect, a slow server would get nothing but handshakes, and never recover. So
-a pool has a *budget* for new connections: a token bucket, which answered requests fill. While it
-is empty, calls queue for the connections that exist.
 """
 
 import threading
 from collections.abc import Awaitable, Callable
-from copy import copy
 from dataclasses import dataclass, field
+from heapq import heappop, heappush
 from random import Random
 from typing import Any, TypeVar
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakSet
 
-from multipaxos.client.call_queue import CallQueue, Waiter
-from multipaxos.client.errors import ClientError, ClosedError, NotReachableError
+from multipaxos.client.errors import ClosedError, NotReachableError
 from multipaxos.client.master_route import MasterRoute
-from multipaxos.client.servers import QUICK_ANSWER_SECONDS, Servers
+from multipaxos.client.servers import Servers
 from multipaxos.client.session import ClientSession, new_name
 from multipaxos.client.shell import Shell
 from multipaxos.system.clock import boot_seconds
@@ -34,12 +28,23 @@ SESSIONS_MAX = 100
 The maximum number of sessions that a pool opens for requests. Each session has a connection, and by
 default macOS allows a process only 256 open files.
 """
-BUDGET_MAX = 8
-"""How many connections a new pool may open at once, and the most that a pool can save up."""
-ANSWERS_PER_CONNECTION = 10
-"""A pool earns a connection once each busy session has had this many answers, much as in TCP."""
-QUICK_CONNECTION_CREDIT = 2
-"""What a pool earns if a call was quick although it had to connect: handshakes are cheap then."""
+
+
+@dataclass(slots=True, order=True)
+class _Waiter:
+    """
+    A call that waits for a free session.
+
+    The call with the earliest deadline is served first, so that an urgent call, such as the renewal
+    of a lock's lease, does not wait behind the others.
+    """
+
+    deadline: float
+    event: Any = field(compare=False)
+    """An event that is set when the call has been given a session, or the pool is closed."""
+    session: ClientSession | None = field(default=None, compare=False)
+    has_left: bool = field(default=False, compare=False)
+    """Whether the call has stopped waiting."""
 
 
 @dataclass(slots=True, weakref_slot=True, kw_only=True, eq=False)
@@ -67,12 +72,8 @@ class Pool:
     seconds: Callable[[], float] = boot_seconds
     sessions: WeakSet[ClientSession] = field(default_factory=WeakSet)
     """All the sessions that :meth:`run` uses for requests, whether busy or idle."""
-    waiters: CallQueue = field(default_factory=CallQueue)
-    deadlines: WeakKeyDictionary[ClientSession, float] = field(default_factory=WeakKeyDictionary)
-    """The deadline of each busy session."""
-    budget: float = BUDGET_MAX
-    connect_error: NotReachableError | None = None
-    """Why the last call reached no server. The calls that wait in vain raise it too."""
+    waiters: list[_Waiter] = field(default_factory=list)
+    """The calls that wait for a session, as a heap."""
     idle: list[ClientSession] = field(default_factory=list)
     """The sessions that have no request in flight, with the most recently used one last."""
     shells: WeakSet[Shell] = field(default_factory=WeakSet)
@@ -99,17 +100,10 @@ class Pool:
         calls may have been holding it. Sessions and their connections handle forks themselves.
         """
         self.lock = threading.RLock()
-        self.sessions = WeakSet(self.idle)
-        self.waiters = CallQueue()
-        self.deadlines = WeakKeyDictionary()
-        self.budget = BUDGET_MAX
+        self.sessions, self.waiters = WeakSet(self.idle), []
 
     async def run(
-        self,
-        work: Callable[..., Awaitable[A]],
-        *arguments: object,
-        deadline: float,
-        is_urgent: bool = False,
+        self, work: Callable[..., Awaitable[A]], *arguments: object, deadline: float
     ) -> A:
         """
         Borrow a session, and call the function *work* with that session and *arguments*.
@@ -118,58 +112,30 @@ class Pool:
         always uses the same session. That keeps its requests in order: once the servers have
         applied a request, they skip any older request from the same session that arrives late.
 
-        A call that *is urgent* may connect even if the budget is empty.
-
-        Raises NotReachableError if it gets no session by the *deadline*.
+        Raises NotReachableError if all sessions stay busy until the *deadline*.
         """
         notice_fork()
         with self.lock:
-            session = self._take(deadline, may_connect=is_urgent or self._may_connect(deadline))
-        session = session or await self._wait_for_session(deadline)
-        must_connect = session.must_connect
-        began_at = self.seconds()
+            session = self.idle.pop() if self.idle else None
+        session = session or await self._find_session(deadline)
         try:
             return await work(session, *arguments, deadline=deadline)
-        except NotReachableError as error:
-            self.connect_error = copy(error)  # Without the traceback, which refers to the call.
-            raise
         finally:
-            was_quick = self.seconds() - began_at < QUICK_ANSWER_SECONDS
             # The session can be reused even after an exception. Its client name stays valid, no
             # matter how the last request ended (see ClientSession). And if a reply is still due on
             # its connection, the session drops that connection (see ClientSession.ask).
-            self._release(session, has_connected_quickly=must_connect and was_quick)
+            self._release(session)
 
-    def _take(self, deadline: float, *, may_connect: bool) -> ClientSession | None:
-        """Return a session for a call with this *deadline*, or None if the call must wait."""
-        for session in reversed(self.idle):
-            if may_connect or not session.must_connect:
-                self.idle.remove(session)
-                break
-        else:
-            if not may_connect or len(self.sessions) >= SESSIONS_MAX:
-                return None
-            session = self.make()
-            self.sessions.add(session)
-        if session.must_connect:
-            self.budget = max(0, self.budget - 1)
-        self.deadlines[session] = deadline
-        return session
-
-    def _may_connect(self, deadline: float) -> bool:
-        if self.budget >= 1:
-            return True
-        # One call must always be able to try. And calls that have far more time are not worth
-        # waiting for, because they may stay at a silent server until after this deadline.
-        now = self.seconds()
-        return all(other - now > 2 * (deadline - now) for other in self.deadlines.values())
-
-    async def _wait_for_session(self, deadline: float) -> ClientSession:
+    async def _find_session(self, deadline: float) -> ClientSession:
         with self.lock:
-            if session := self._take(deadline, may_connect=self._may_connect(deadline)):
+            if self.idle:
+                return self.idle.pop()
+            if len(self.sessions) < SESSIONS_MAX:
+                self.sessions.add(session := self.make())
                 return session
             shell = next(iter(self.sessions)).shell
-            waiter = self.waiters.add(shell.new_event(), now=self.seconds(), deadline=deadline)
+            waiter = _Waiter(deadline, shell.new_event())
+            heappush(self.waiters, waiter)
         try:
             if not self.is_closed:
                 await shell.wait(waiter.event, deadline - self.seconds())
@@ -179,46 +145,25 @@ class Pool:
             raise
         if (given := self._leave(waiter)) is not None:
             return given
-        raise self._why_no_session()
-
-    def _why_no_session(self) -> ClientError:
         if self.is_closed:
-            return ClosedError("this client is closed")
-        if error := self.connect_error:
-            return copy(error)
-        reason = "this client's earlier calls were not answered in time"
-        if len(self.deadlines) >= SESSIONS_MAX:
-            reason = f"all {SESSIONS_MAX} connections of this client were busy with other calls"
-        return NotReachableError("; ".join(filter(None, (self.servers.explain(), reason))))
+            raise ClosedError("this client is closed")
+        raise NotReachableError(
+            f"all {SESSIONS_MAX} connections of this client were busy with other calls"
+        )
 
-    def _leave(self, waiter: Waiter) -> ClientSession | None:
+    def _leave(self, waiter: _Waiter) -> ClientSession | None:
         with self.lock:
-            if waiter.session is None:
-                self.waiters.remove(waiter)
+            waiter.has_left = True
             return waiter.session
 
-    def _release(self, session: ClientSession, *, has_connected_quickly: bool = False) -> None:
+    def _release(self, session: ClientSession) -> None:
         with self.lock:
-            if session.server is not None:
-                if has_connected_quickly:
-                    earned: float = QUICK_CONNECTION_CREDIT
-                else:
-                    earned = 1 / (ANSWERS_PER_CONNECTION * max(1, len(self.deadlines)))
-                self.budget = min(self.budget + earned, BUDGET_MAX)
-                self.connect_error = None
-            self.deadlines.pop(session, None)
+            while self.waiters:
+                if not (waiter := heappop(self.waiters)).has_left:
+                    waiter.session = session
+                    waiter.event.set()
+                    return
             self.idle.append(session)
-            self._serve_waiters()
-
-    def _serve_waiters(self) -> None:
-        while waiter := self.waiters.peek(self.seconds()):
-            is_late = self.seconds() > waiter.late_at
-            may_connect = not is_late and self._may_connect(waiter.deadline)
-            waiter.session = self._take(waiter.deadline, may_connect=may_connect)
-            if waiter.session is None:
-                return
-            self.waiters.remove(waiter)
-            waiter.event.set()
 
     def make(self) -> ClientSession:
         """Return a new session that is closed when this pool is."""
@@ -268,7 +213,7 @@ class Pool:
         with self.lock:
             self.is_closed = True
             shells = tuple(self.shells)
-            for waiter in self.waiters:
-                waiter.event.set()
+            while self.waiters:
+                heappop(self.waiters).event.set()
         for shell in shells:
             shell.close()

@@ -138,11 +138,6 @@ class ClientSession:
         """The master's address, if it is known and worth a new connection."""
         return None if self.servers.are_slow else self.route.target
 
-    @property
-    def must_connect(self) -> bool:
-        """Whether the next request is known to need a new connection."""
-        return self.server is None or self.master not in (None, self.server)
-
     # -- with retries, until a deadline ------------------------------------------------------------
 
     async def meet(self, *, deadline: float) -> Endpoint:

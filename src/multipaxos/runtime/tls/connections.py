@@ -11,6 +11,7 @@ from typing_extensions import override
 
 from multipaxos.loop.reactor import DelayedCall, Scheduler, TcpTransport
 from multipaxos.runtime.tls.certificate import ServerCertificate
+from multipaxos.runtime.tls.handshake_queue import HandshakeQueue
 
 HANDSHAKE = b"\x16"
 """The first byte of a TLS handshake. No Redis or HTTP request starts with this byte."""
@@ -44,6 +45,7 @@ class TlsConnections(TLSMemoryBIOFactory):
         self.protocol = _Connection
         self.to_others = to_others
         self.is_for_anybody = is_for_anybody
+        self.handshakes = HandshakeQueue(clock)
 
     @override
     def buildProtocol(self, addr: IAddress | None) -> Any:
@@ -63,6 +65,8 @@ class _Connection(BufferingTLSTransport):
     _speaks_tls: bool | None = None
     """Whether the client uses TLS; None before its first byte."""
     _handshake_timeout: DelayedCall
+    _hello = b""
+    """The client's first bytes, while its handshake waits in the queue."""
 
     @override
     def makeConnection(self, transport: Any) -> None:
@@ -76,17 +80,35 @@ class _Connection(BufferingTLSTransport):
     def dataReceived(self, data: bytes) -> None:
         if self._speaks_tls is None:
             self._speaks_tls = data.startswith(HANDSHAKE)
-            if not self._speaks_tls:
+            if self._speaks_tls:
+                self._hello = data
+                cast("TlsConnections", self.factory).handshakes.add(self._begin_handshake)
+            else:
                 tcp = cast("TcpTransport", self.transport)
                 tcp.write(cast("TlsConnections", self.factory).to_others)
                 tcp.loseConnection()
-        if self._speaks_tls:
-            super().dataReceived(data)  # type: ignore[no-untyped-call]
+        elif self._speaks_tls:
+            # A hello that arrives in parts waits no longer, so that no client can fill a buffer.
+            self._decrypt(self._take_hello() + data)
+
+    def _begin_handshake(self) -> None:
+        self._decrypt(self._take_hello())
+
+    def _take_hello(self) -> bytes:
+        hello = self._hello
+        if hello:
+            self._hello = b""
+            cast("TlsConnections", self.factory).handshakes.discard(self._begin_handshake)
+        return hello
+
+    def _decrypt(self, data: bytes) -> None:
+        super().dataReceived(data)  # type: ignore[no-untyped-call]
 
     @override
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self._handshake_timeout.active():
             self._handshake_timeout.cancel()
+        self._take_hello()
         super().connectionLost(reason)
 
     @override

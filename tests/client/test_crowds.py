@@ -1,7 +1,6 @@
-"""A store does not answer an overload with more connections."""
+"""A crowd of calls with their own timeouts fails no call that the cluster could answer."""
 
 import asyncio
-from contextlib import suppress
 from itertools import count
 from random import Random
 
@@ -9,14 +8,14 @@ import pytest
 from tests.atomic.world import now, run
 from tests.client.cluster import THREE, FakeCluster, FakeConnection
 
-from multipaxos import AsyncValue, ClientError, NotReachableError
+from multipaxos import AsyncValue, NotReachableError
 from multipaxos.client.asynchronous import AsyncShell
 from multipaxos.client.pool import Pool
 from multipaxos.client.servers import Servers
 from multipaxos.machines.dictionary import Dictionary
 
-HANDSHAKE_SECONDS = 0.07
-REQUEST_SECONDS = 0.01
+HANDSHAKE_SECONDS = 0.007
+REQUEST_SECONDS = 0.003
 
 
 @pytest.fixture(autouse=True)
@@ -86,48 +85,8 @@ class SlowShell(AsyncShell):
         pass
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("processes, callers", [(4, 100), (40, 3)])
-def test_a_slow_cluster_serves_a_crowd_and_recovers(processes, callers):
-    """A call with its own timeout shares no request, like a transaction."""
-    answered_at = []
-
-    async def keep_writing(store):
-        while now() < 80:
-            with suppress(ClientError):
-                await store.set("k", "v", timeout_seconds=5)
-                answered_at.append(now())
-
-    async def main():
-        cluster = SlowCluster()
-        cluster.servers[THREE[-1]].is_down = True
-        stores = [cluster.store() for _ in range(processes)]
-
-        await asyncio.gather(*map(keep_writing, stores * callers))
-
-        assert sum(at > 60 for at in answered_at) > 0.5 * 20 / REQUEST_SECONDS
-        assert all(await asyncio.gather(*(store.set("k", "v") for store in stores)))
-
-    run(main())
-
-
-def test_a_burst_of_calls_shares_a_few_connections():
-    """A connection for each call would take longer than all the calls."""
-
-    async def main():
-        cluster = SlowCluster()
-        store = cluster.store()
-
-        await asyncio.gather(*(store.increment("n", timeout_seconds=5) for _ in range(100)))
-
-        assert await store.get("n") == "100"
-        assert cluster.handshakes <= 13
-
-    run(main())
-
-
 def test_the_calls_that_wait_through_an_outage_name_its_cause():
-    """Afterwards, the store connects although its budget is empty."""
+    """Afterwards, the store connects again."""
 
     async def main():
         cluster = SlowCluster()
@@ -148,7 +107,7 @@ def test_the_calls_that_wait_through_an_outage_name_its_cause():
 
 
 def test_a_short_call_does_not_wait_for_long_calls_at_a_silent_server():
-    """The long calls have used up the budget."""
+    """It has a connection of its own."""
 
     async def main():
         cluster = SlowCluster()
@@ -165,7 +124,7 @@ def test_a_short_call_does_not_wait_for_long_calls_at_a_silent_server():
 
 @pytest.mark.parametrize("timeout", [5, 300])
 def test_a_crowd_with_short_timeouts_starves_no_other_call(timeout):
-    """In the order of deadlines, a call's turn would come only when it is late."""
+    """With fewer connections than callers, the earliest deadlines would take them all."""
 
     async def main():
         store = SlowCluster().store()
@@ -200,16 +159,62 @@ def test_a_burst_soon_gets_more_connections_to_a_distant_idle_cluster():
 
 
 def test_calls_with_short_timeouts_overtake_a_backlog_of_any_age():
-    """The backlog takes ten seconds."""
+    """The backlog takes six seconds."""
 
     async def main():
         store = SlowCluster().store()
-        backlog = asyncio.gather(*(store.set("k", "v", timeout_seconds=60) for _ in range(1000)))
+        backlog = asyncio.gather(*(store.set("k", "v", timeout_seconds=60) for _ in range(2000)))
         await asyncio.sleep(3)
 
         values = await asyncio.gather(*(store.get("k", timeout_seconds=2) for _ in range(5)))
 
         assert values == ["v"] * 5
         await backlog
+
+    run(main())
+
+
+async def keep_writing_until(end, store, *, callers, seconds):
+    """Raise the first error of any of the *callers*."""
+
+    async def keep_writing():
+        while now() < end:
+            await store.set("k", "v", timeout_seconds=seconds)
+
+    await asyncio.gather(*(keep_writing() for _ in range(callers)))
+
+
+@pytest.mark.parametrize("round_trip, callers, timeout", [(0.15, 300, 5), (0.3, 100, 5)])
+def test_a_distant_cluster_serves_a_steady_crowd(round_trip, callers, timeout):
+    """No call fails, because the pool soon has all its connections."""
+
+    async def main():
+        cluster = SlowCluster()
+        cluster.work = lambda _server, _seconds, patience: asyncio.wait_for(
+            asyncio.sleep(round_trip), patience
+        )
+
+        await keep_writing_until(7, cluster.store(), callers=callers, seconds=timeout)
+
+        assert cluster.handshakes >= 100
+
+    run(main())
+
+
+def test_calls_that_have_waited_through_an_outage_are_not_overtaken_afterwards():
+    """They have two seconds left, which is plenty for a cluster that is quick again."""
+
+    async def work(_server, _seconds, patience):
+        is_frozen = 1 < now() < 4
+        await asyncio.wait_for(asyncio.sleep(4.04 - now() if is_frozen else 0.04), patience)
+
+    async def main():
+        cluster = SlowCluster()
+        cluster.work = work
+        store = cluster.store()
+
+        await keep_writing_until(6.5, store, callers=300, seconds=5)
+
+        assert await store.get("k") == "v"
 
     run(main())

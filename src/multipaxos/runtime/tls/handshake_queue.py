@@ -1,0 +1,45 @@
+"""
+Keeps TLS handshakes from taking all of a server's time.
+
+A handshake costs more than a write, and a client whose request has timed out connects again. If a
+slow server took handshakes in their order, it would work only for clients that have left.
+"""
+
+from collections.abc import Callable
+
+from multipaxos.loop.reactor import Scheduler
+
+TURN_SECONDS = 0.02
+"""After handshakes have taken this long, further ones wait for the event loop's next turn."""
+
+
+class HandshakeQueue:
+    """Begins a few handshakes in each turn of the event loop, the newest first."""
+
+    def __init__(self, clock: Scheduler) -> None:
+        self._clock = clock
+        self._waiting: dict[Callable[[], None], None] = {}
+        """The functions that begin a handshake, as an ordered set."""
+        self._spent_seconds = 0.0
+
+    def add(self, begin: Callable[[], None]) -> None:
+        """Call *begin* now, or in a later turn."""
+        self._waiting[begin] = None
+        self._run()
+
+    def discard(self, begin: Callable[[], None]) -> None:
+        """Do not call *begin*."""
+        self._waiting.pop(begin, None)
+
+    def _run(self) -> None:
+        while self._waiting and self._spent_seconds < TURN_SECONDS:
+            begin, _ = self._waiting.popitem()
+            began_at = self._clock.seconds()
+            begin()
+            self._spent_seconds += max(0, self._clock.seconds() - began_at)
+            if self._spent_seconds >= TURN_SECONDS:
+                self._clock.callLater(0, self._begin_turn)
+
+    def _begin_turn(self) -> None:
+        self._spent_seconds = 0
+        self._run()
