@@ -8,6 +8,7 @@ from tests.tls.memory import Port, files_of
 
 from multipaxos.client.tls import context_of
 from multipaxos.configuration.tls_files import TlsFiles
+from multipaxos.runtime.tls.connections import HANDSHAKE
 from multipaxos.runtime.tls.handshake_queue import TURN_SECONDS
 
 
@@ -27,7 +28,9 @@ class SlowPort(Port):
     def greet(self, name, length=None):
         """Return the connection of a client that has sent this much of its hello."""
 
-        def write(_data):
+        def write(data):
+            if not data.startswith(HANDSHAKE):
+                return  # A closed connection gets an alert.
             self.answered.append(name)
             self.clock.rightNow += 2 * TURN_SECONDS
 
