@@ -50,15 +50,15 @@ def port(authority):
     return port
 
 
-def test_further_handshakes_wait_and_the_newest_goes_first(port):
-    """The oldest client is the most likely to give up before it is served."""
+def test_further_handshakes_wait_in_the_order_of_arrival(port):
+    """In any other order, clients that keep reconnecting could starve the others."""
     port.greet("older")
     port.greet("newer")
     assert port.answered == ["first"]
 
     port.clock.advance(0)
 
-    assert port.answered == ["first", "newer", "older"]
+    assert port.answered == ["first", "older", "newer"]
 
 
 def test_a_client_that_leaves_the_queue_costs_no_handshake(port):

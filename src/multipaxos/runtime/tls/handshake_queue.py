@@ -1,20 +1,20 @@
 """
 Keeps TLS handshakes from taking all of a server's time.
 
-A handshake costs more than a write, and a client whose request has timed out connects again. If a
-slow server took handshakes in their order, it would work only for clients that have left.
+A handshake costs more than a write, and a client whose request has timed out connects again. Between
+handshakes, a slow server must serve its open connections, and notice which clients have left.
 """
 
 from collections.abc import Callable
 
 from multipaxos.loop.reactor import Scheduler
 
-TURN_SECONDS = 0.02
+TURN_SECONDS = 0.05
 """After handshakes have taken this long, further ones wait for the event loop's next turn."""
 
 
 class HandshakeQueue:
-    """Begins a few handshakes in each turn of the event loop, the newest first."""
+    """Begins a few handshakes in each turn of the event loop, in the order of arrival."""
 
     def __init__(self, clock: Scheduler) -> None:
         self._clock = clock
@@ -33,7 +33,8 @@ class HandshakeQueue:
 
     def _run(self) -> None:
         while self._waiting and self._spent_seconds < TURN_SECONDS:
-            begin, _ = self._waiting.popitem()
+            begin = next(iter(self._waiting))
+            del self._waiting[begin]
             began_at = self._clock.seconds()
             begin()
             self._spent_seconds += max(0, self._clock.seconds() - began_at)
