@@ -1,8 +1,8 @@
 """
 Keeps TLS handshakes from taking all of a server's time.
 
-A handshake costs more than a write, and a client whose request has timed out connects again. Between
-handshakes, a slow server must serve its open connections, and notice which clients have left.
+A handshake costs more than a write, and a client whose request has timed out connects again.
+Between handshakes, a slow server must serve its open connections, and notice who has left.
 """
 
 from collections.abc import Callable
