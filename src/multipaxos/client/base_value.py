@@ -80,8 +80,7 @@ class BaseValue:
         words = as_words(command)
         if timeout_seconds is None:
             return told(await self._coalescer.execute(words, self.timeout_seconds), command)
-        deadline = self._pool.seconds() + check_timeout(timeout_seconds)
-        return told(await self._coalescer.execute_alone(words, deadline), command)
+        return told(await self._run(ClientSession.execute, words, seconds=timeout_seconds), command)
 
     async def _stale_get(self, *key: Text, timeout_seconds: Timeout = None) -> StaleValue:
         """

@@ -148,7 +148,7 @@ class Coalescer(ABC, Generic[C]):
         notice_fork()
         deadline = self._pool.seconds() + timeout_seconds
         if self._is_solitary() or not can_share(command):
-            return await self.execute_alone(command, deadline)
+            return await self._execute_alone(command, deadline)
         key = command[0].upper(), timeout_seconds
         with self._lock:
             group = self._groups.get(key) or self._groups.setdefault(key, Group(timeout_seconds))
@@ -160,12 +160,12 @@ class Coalescer(ABC, Generic[C]):
                 group.waiting.append(caller)
         if caller is None:
             try:
-                return await self.execute_alone(command, deadline)
+                return await self._execute_alone(command, deadline)
             finally:
                 self._end_request(group)
         answer = await self._wait(group, caller)
         if answer is None:
-            return await self.execute_alone(command, deadline)
+            return await self._execute_alone(command, deadline)
         if isinstance(answer, ClientError):
             # An exception holds the traceback of where it was raised, so each caller raises its own
             # copy.
@@ -176,8 +176,7 @@ class Coalescer(ABC, Generic[C]):
         """Tell whether the current thread must send all its calls without batching."""
         return False
 
-    def execute_alone(self, command: Command, deadline: float) -> Awaitable[Outcome]:
-        """Send *command* in a request of its own."""
+    def _execute_alone(self, command: Command, deadline: float) -> Awaitable[Outcome]:
         return self._pool.run(ClientSession.execute, command, deadline=deadline)
 
     @abstractmethod
